@@ -24,6 +24,12 @@ class TopicState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     TOPIC_STATE_READY: _ClassVar[TopicState]
     TOPIC_STATE_DELETING: _ClassVar[TopicState]
 
+class FilterSetter(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    FILTER_SETTER_UNKNOWN: _ClassVar[FilterSetter]
+    FILTER_SETTER_OPERATOR: _ClassVar[FilterSetter]
+    FILTER_SETTER_CONSUMER: _ClassVar[FilterSetter]
+
 class ResetTo(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     RESET_TO_UNSPECIFIED: _ClassVar[ResetTo]
@@ -156,6 +162,9 @@ TOPIC_ORDER_KEY: TopicOrder
 TOPIC_STATE_UNSPECIFIED: TopicState
 TOPIC_STATE_READY: TopicState
 TOPIC_STATE_DELETING: TopicState
+FILTER_SETTER_UNKNOWN: FilterSetter
+FILTER_SETTER_OPERATOR: FilterSetter
+FILTER_SETTER_CONSUMER: FilterSetter
 RESET_TO_UNSPECIFIED: ResetTo
 RESET_TO_EARLIEST: ResetTo
 RESET_TO_LATEST: ResetTo
@@ -515,12 +524,14 @@ class GroupOptions(_message.Message):
     def __init__(self, paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., max_rate_per_hour: _Optional[int] = ...) -> None: ...
 
 class GroupTopicOptions(_message.Message):
-    __slots__ = ("topic", "options")
+    __slots__ = ("topic", "options", "filter_setter")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    FILTER_SETTER_FIELD_NUMBER: _ClassVar[int]
     topic: str
     options: GroupOptions
-    def __init__(self, topic: _Optional[str] = ..., options: _Optional[_Union[GroupOptions, _Mapping]] = ...) -> None: ...
+    filter_setter: FilterSetter
+    def __init__(self, topic: _Optional[str] = ..., options: _Optional[_Union[GroupOptions, _Mapping]] = ..., filter_setter: _Optional[_Union[FilterSetter, str]] = ...) -> None: ...
 
 class GroupQueue(_message.Message):
     __slots__ = ("topic", "queue", "floor_offset", "next_offset", "end_offset", "leased", "waiting", "dead_letters", "behind", "unstarted")
@@ -1877,7 +1888,7 @@ class MirrorFinished(_message.Message):
     def __init__(self, group: _Optional[str] = ..., site: _Optional[str] = ..., before_time_ms: _Optional[int] = ..., checkpoints: _Optional[_Iterable[_Union[MirrorCheckpoint, _Mapping]]] = ...) -> None: ...
 
 class MirrorPage(_message.Message):
-    __slots__ = ("topic", "checkpoints", "batches", "finished", "missed", "lag_messages", "lag_ms", "purged_until_time_ms")
+    __slots__ = ("topic", "checkpoints", "batches", "finished", "missed", "lag_messages", "lag_ms", "purged_until_time_ms", "filters")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     BATCHES_FIELD_NUMBER: _ClassVar[int]
@@ -1886,6 +1897,7 @@ class MirrorPage(_message.Message):
     LAG_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     LAG_MS_FIELD_NUMBER: _ClassVar[int]
     PURGED_UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    FILTERS_FIELD_NUMBER: _ClassVar[int]
     topic: MirrorSource
     checkpoints: _containers.RepeatedCompositeFieldContainer[MirrorCheckpoint]
     batches: _containers.RepeatedCompositeFieldContainer[MirrorBatch]
@@ -1894,7 +1906,20 @@ class MirrorPage(_message.Message):
     lag_messages: int
     lag_ms: int
     purged_until_time_ms: int
-    def __init__(self, topic: _Optional[_Union[MirrorSource, _Mapping]] = ..., checkpoints: _Optional[_Iterable[_Union[MirrorCheckpoint, _Mapping]]] = ..., batches: _Optional[_Iterable[_Union[MirrorBatch, _Mapping]]] = ..., finished: _Optional[_Iterable[_Union[MirrorFinished, _Mapping]]] = ..., missed: _Optional[int] = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ..., purged_until_time_ms: _Optional[int] = ...) -> None: ...
+    filters: _containers.RepeatedCompositeFieldContainer[MirrorFilter]
+    def __init__(self, topic: _Optional[_Union[MirrorSource, _Mapping]] = ..., checkpoints: _Optional[_Iterable[_Union[MirrorCheckpoint, _Mapping]]] = ..., batches: _Optional[_Iterable[_Union[MirrorBatch, _Mapping]]] = ..., finished: _Optional[_Iterable[_Union[MirrorFinished, _Mapping]]] = ..., missed: _Optional[int] = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ..., purged_until_time_ms: _Optional[int] = ..., filters: _Optional[_Iterable[_Union[MirrorFilter, _Mapping]]] = ...) -> None: ...
+
+class MirrorFilter(_message.Message):
+    __slots__ = ("group", "tags", "where", "time_ms")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
+    WHERE_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    tags: str
+    where: str
+    time_ms: int
+    def __init__(self, group: _Optional[str] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class Webhook(_message.Message):
     __slots__ = ("name", "checks", "topic", "url", "owner", "concurrency", "timeout_ms", "overlap_end_time_ms", "state", "server", "succeeded", "failed", "last_error", "last_error_time_ms", "secret_unencrypted")
@@ -2215,7 +2240,7 @@ class GetNodeReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[_Union[NodeStatus, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups", "setup", "load", "upgrade", "stalled_consumers", "unread_topics", "expiring_credentials", "memory_alarm")
+    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups", "setup", "load", "upgrade", "stalled_consumers", "unread_topics", "expiring_credentials", "memory_alarm", "unreceived_topics")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -2253,6 +2278,7 @@ class NodeReport(_message.Message):
     UNREAD_TOPICS_FIELD_NUMBER: _ClassVar[int]
     EXPIRING_CREDENTIALS_FIELD_NUMBER: _ClassVar[int]
     MEMORY_ALARM_FIELD_NUMBER: _ClassVar[int]
+    UNRECEIVED_TOPICS_FIELD_NUMBER: _ClassVar[int]
     version: str
     time_ms: int
     uptime_ms: int
@@ -2290,7 +2316,8 @@ class NodeReport(_message.Message):
     unread_topics: _containers.RepeatedCompositeFieldContainer[UnreadTopic]
     expiring_credentials: _containers.RepeatedCompositeFieldContainer[ExpiringCredential]
     memory_alarm: bool
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ..., setup: _Optional[_Union[NodeSetup, _Mapping]] = ..., load: _Optional[_Union[NodeLoad, _Mapping]] = ..., upgrade: _Optional[_Union[UpgradeStatus, _Mapping]] = ..., stalled_consumers: _Optional[_Iterable[_Union[StalledConsumers, _Mapping]]] = ..., unread_topics: _Optional[_Iterable[_Union[UnreadTopic, _Mapping]]] = ..., expiring_credentials: _Optional[_Iterable[_Union[ExpiringCredential, _Mapping]]] = ..., memory_alarm: bool = ...) -> None: ...
+    unreceived_topics: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ..., setup: _Optional[_Union[NodeSetup, _Mapping]] = ..., load: _Optional[_Union[NodeLoad, _Mapping]] = ..., upgrade: _Optional[_Union[UpgradeStatus, _Mapping]] = ..., stalled_consumers: _Optional[_Iterable[_Union[StalledConsumers, _Mapping]]] = ..., unread_topics: _Optional[_Iterable[_Union[UnreadTopic, _Mapping]]] = ..., expiring_credentials: _Optional[_Iterable[_Union[ExpiringCredential, _Mapping]]] = ..., memory_alarm: bool = ..., unreceived_topics: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class UnreadTopic(_message.Message):
     __slots__ = ("group", "topic", "duration_ms")

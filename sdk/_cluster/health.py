@@ -116,6 +116,7 @@ def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | 
     health.findings.extend(_groups(cluster_view))
     health.findings.extend(_idle_consumers(cluster_view))
     health.findings.extend(_unprotected_groups(cluster_view))
+    health.findings.extend(_unreceived_topics(cluster_view))
     health.findings.extend(_handler_conflicts(cluster_view))
     health.findings.extend(_load(cluster_view))
     health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in node_state_notices(cluster_view))
@@ -449,6 +450,14 @@ def _unprotected_groups(cluster_view: Survey) -> Iterator[Finding]:
         command = f"tallymq group create {found[0].group} --topic {found[0].topic or 'TOPIC'}"
         action = f"To hold messages for a group's first consumer, run `{command}`. Delete unused groups."
         yield Finding("groups", NOTICE, found[0].group, message, action)
+
+
+def _unreceived_topics(cluster_view: Survey) -> Iterator[Finding]:
+    if topics := sorted({topic for answer in cluster_view.responding for topic in answer.report.unreceived_topics}):
+        names = ", ".join(topics[:NAMED_MAX]) + (" and more" if len(topics) > NAMED_MAX else "")
+        message = f"These topics have no group, and keep committed messages that nobody has read: {names}."
+        action = f"Start the receiver. If none will come, run `tallymq topic update {topics[0]} --retention 8d`."
+        yield Finding("groups", NOTICE, topics[0], message, action)
 
 
 def _handler_conflicts(cluster_view: Survey) -> Iterator[Finding]:

@@ -291,7 +291,7 @@ def _warning(old: Topic, new: Topic) -> str:
     """Return what cannot be undone about a change, if anything."""
     warnings = ["Queues cannot be removed again."] if new.queue_count > old.queue_count else []
     if new.retention < old.retention or (new.retention_bytes or math.inf) < (old.retention_bytes or math.inf):
-        warnings.append("Consumed messages beyond the new limit are deleted.")
+        warnings.append("Messages beyond the new limit are deleted, unless a group has yet to finish them.")
     return " ".join(warnings)
 
 

@@ -274,6 +274,9 @@ def _as_in_file(key: str, text: str) -> object:
         value = parse_value(_BY_KEY[key], text)
     except BadValue:
         return text
+    if key == "dead_letters_kept_ms" and not text.isdigit():
+        # The unit tells a chosen time from `JOINED_DEAD_LETTERS_KEPT_MS`.
+        return text
     if isinstance(value, tuple):
         return ",".join(value)
     if isinstance(value, Path):

@@ -29,6 +29,7 @@ from tallymq.service.config.settings import (
     GATEWAY_DEFAULTS,
     GATEWAY_KEYS,
     GATEWAY_ONLY,
+    JOINED_DEAD_LETTERS_KEPT_MS,
     Address,
     MemberSetting,
     ServerSettings,
@@ -85,17 +86,8 @@ def load(
         defaults["node"] = _gateway_name(given["listen"].value if "listen" in given else defaults["listen"])
     values = {**defaults, **{key: each.value for key, each in given.items()}}
     warnings = tuple(each.warning for each in given.values() if each.warning)
-    explicit, kept = frozenset(given), given.get("dead_letters_kept_ms")
-    if (
-        values["joins"]
-        and kept
-        and kept.value == defaults["dead_letters_kept_ms"]
-        and kept.where.startswith(f"{file}, ")
-    ):
-        # Joining writes the cluster's value into the file, even if nobody has set it.
-        explicit -= {"dead_letters_kept_ms"}
     of_features = {setting.key: values.pop(setting.key) for setting in FEATURE_SETTINGS}
-    settings = ServerSettings(**values, of_features=of_features, explicit_keys=explicit, warnings=warnings)
+    settings = ServerSettings(**values, of_features=of_features, explicit_keys=frozenset(given), warnings=warnings)
     settings = replace(settings, file=file, overridden_keys=frozenset(_collect(None, environment, options)))
     if "heartbeat_ms" not in given:
         # Shortening the election timeout should not require changing the heartbeat too.
@@ -180,6 +172,8 @@ def _from_file(file: Path) -> dict[str, Given]:
             given[key] = Given(_members(value, file, text), where)
         else:
             given[key] = _given(setting, value, where)
+    if document.get("joins") is True and document.get("dead_letters_kept_ms") == JOINED_DEAD_LETTERS_KEPT_MS:
+        del given["dead_letters_kept_ms"]
     return given
 
 

@@ -2,9 +2,6 @@
 
 Each shard's leader scans its dead letters periodically. The state machine knows no retention time: the leader names the
 offsets to delete.
-
-The state machine could not decide that, because replicas that applied a batch under 0.1.0 do not know whether it was a
-transaction's.
 """
 
 from __future__ import annotations
@@ -45,20 +42,16 @@ log = structlog.get_logger("tallymq.service.controllers.dead_letters")
 
 @dataclass
 class Expiry:
-    """What the shards of a node share. `kept_ms` is the cluster's setting, where 0 means for ever.
-
-    Unless that `is_explicit`, it applies only to messages that were published outside a transaction.
-    """
+    """What the shards of a node share. `kept_ms` is the cluster's setting, where 0 means for ever."""
 
     kept_ms: int
-    is_explicit: bool
     expired: int = 0
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """All shards are due at the same times, so they read in turn."""
 
     def due_ms(self, dead: DeadState, group_kept_ms: int) -> int:
         """Return when dead letters expire."""
-        kept_ms = group_kept_ms or (self.kept_ms if self.is_explicit or dead.entry.source.is_plain else 0)
+        kept_ms = group_kept_ms or self.kept_ms
         return dead.time_ms + kept_ms if kept_ms else NEVER_MS
 
     def note(self, count: int, group: str, **details: object) -> None:

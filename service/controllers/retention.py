@@ -2,6 +2,9 @@
 
 The state machine decides what a command removes. This module only decides when to propose one, and its size. Messages
 that a group has not finished are kept regardless of their age, and are counted as held.
+
+On a topic without groups, the default retention also keeps a transaction's message until somebody has read it: the
+sender's work has committed, and the receiver may not have started yet.
 """
 
 from __future__ import annotations
@@ -12,10 +15,12 @@ from typing import TypeVar
 
 import structlog
 
+from tallymq.proto.broker_logic.topics import RETENTION_MS_DEFAULT
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.watching import poll_until
+from tallymq.service.core.read_marks import QueueId
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.commands import TrimQueue
@@ -23,6 +28,7 @@ from tallymq.txn.model.outcomes import QueueTrimmed
 from tallymq.txn.model.types import View
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
+from tallymq.txn.queries.retention import first_unread
 
 PAGE = 100
 """Queues read per lookup."""
@@ -54,14 +60,22 @@ class ShardRetention:
         self._took_s = 0.0
         self._held_so_far = 0
         self._held: int | None = None
+        # The topics that keep a message because nobody has read it: of the last scan, and of this one.
+        self._unreceived = set[str]()
+        self._unreceived_so_far = set[str]()
         # When the oldest message became visible, by topic id, queue and offset: of the last scan, and of this one.
         self._oldest_ms: dict[tuple[int, int, int], int] = {}
         self._oldest_ms_so_far: dict[tuple[int, int, int], int] = {}
 
     @property
     def held(self) -> int | None:
-        """Expired messages that a group has not finished, as of the last scan; None if this node has not scanned."""
+        """Expired messages that are kept for a reader, as of the last scan; None if this node has not scanned."""
         return self._held if self._shard.is_leader else None
+
+    @property
+    def unreceived(self) -> set[str]:
+        """The topics without readers that keep a committed message beyond their retention, as of the last scan."""
+        return self._unreceived if self._shard.is_leader else set()
 
     async def scan_after(self, time_s: float, wait_s: float) -> bool:
         """Have all queues trimmed after a monotonic time. Return whether that is done within `wait_s`."""
@@ -83,6 +97,9 @@ class ShardRetention:
         if is_whole and self._shard.is_leader:
             self._whole_scan_s = began_s
         self._oldest_ms, self._oldest_ms_so_far = self._oldest_ms_so_far, {}
+        self._unreceived = self._unreceived_so_far
+        self._unreceived_so_far = set()
+        self._cluster.read_marks.forget_deleted(self._cluster.find_topic)
         self._held = self._held_so_far if self._shard.is_leader else None
         pause_ms = min(int(PAUSE_FACTOR * self._took_s * 1_000), PAUSE_MS_MAX)
         self._held_so_far, self._took_s, self._after = 0, 0.0, _FIRST
@@ -107,15 +124,16 @@ class ShardRetention:
         return answer
 
     async def _trim(self, info: QueueInfo) -> int:
-        """Trim one queue as far as allowed, and return how many expired messages a group holds."""
+        """Trim one queue as far as allowed, and return how many expired messages it keeps."""
         topic, queue, first_offset = info.topic, info.queue, info.first_offset
         while True:
             until = self._timed(
                 lambda view: lookup.trim_until(view, topic, queue, self._shard.clock.recorded_ms, self._batches_max)
             )
-            if until <= first_offset or self._timed(lambda view: lookup.is_held(view, topic, queue)):
+            allowed = self._spare_unread(info, first_offset, until)
+            if allowed <= first_offset or self._timed(lambda view: lookup.is_held(view, topic, queue)):
                 return max(until - first_offset, 0)
-            command = TrimQueue(topic, info.topic_id, queue, until, self._batches_max)
+            command = TrimQueue(topic, info.topic_id, queue, allowed, self._batches_max)
             result = await self._cluster.require(self._shard, command)
             if not isinstance(result, QueueTrimmed):
                 return 0
@@ -123,3 +141,15 @@ class ShardRetention:
             first_offset = result.first_offset
             if result.removed < self._batches_max:
                 return max(until - first_offset, 0)
+
+    def _spare_unread(self, info: QueueInfo, first_offset: int, until: int) -> int:
+        """Return how far a queue may be trimmed, if its retention alone would trim it up to `until`."""
+        if info.retention_ms != RETENTION_MS_DEFAULT or info.retention_bytes:
+            return until
+        marks = self._cluster.read_marks
+        queue = QueueId(info.topic, info.topic_id, info.queue)
+        allowed = self._timed(lambda view: first_unread(view, info, first_offset, until, marks.read(queue)))
+        # A broadcast reader that stays will release the message, for example after a change of the leader.
+        if allowed < until and not marks.has_reader(queue):
+            self._unreceived_so_far.add(info.topic)
+        return allowed

@@ -17,6 +17,7 @@ from tallymq.service.core import current_change, leaderless
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.host import Host, Shard
 from tallymq.service.core.links import LinkMap
+from tallymq.service.core.read_marks import ReadMarks
 from tallymq.service.core.shares.time_slices import SharedTimeSlice, answer_of
 from tallymq.service.core.signals import Signal
 from tallymq.service.core.survey import ask_each
@@ -97,6 +98,7 @@ class Cluster:
         """Set while there are tenants or quotas."""
         self.leaderless = leaderless.Leaderless(host)
         self.links = LinkMap()
+        self.read_marks = ReadMarks(now_ms)
         self.query_slice = SharedTimeSlice()
         self.nodes: tuple[NodeAddress, ...] = ()
         self.revocations = Revocations()

@@ -22,7 +22,7 @@ from tallymq.service.controllers.resets import Resets
 from tallymq.service.controllers.retention import ShardRetention
 from tallymq.service.controllers.shard_time import ShardTime
 from tallymq.service.controllers.stalled_consumers import StalledConsumerScan
-from tallymq.service.controllers.stalled_groups import StalledGroups
+from tallymq.service.controllers.stalled_groups import SHOWN_MAX, StalledGroups
 from tallymq.service.controllers.stalled_replicas import StalledReplicas
 from tallymq.service.controllers.timers import ShardTimers
 from tallymq.service.controllers.versions import Versions
@@ -53,7 +53,7 @@ class ShardControllers:
         self.retention = PerShard(
             cluster.shards, lambda shard: ShardRetention(cluster, shard, interval_ms, batches_max)
         )
-        expiry = Expiry(settings.dead_letters_kept_ms, "dead_letters_kept_ms" in settings.explicit_keys)
+        expiry = Expiry(settings.dead_letters_kept_ms)
         self.dead_letters = PerShard(cluster.shards, lambda shard: ShardDeadLetters(cluster, shard, expiry))
         core.metrics.total("tallymq_dead_letters_expired", "Dead letters that expired", lambda: expiry.expired)
         expiring = partial(expiring_samples, self.dead_letters)
@@ -141,6 +141,7 @@ class Monitors:
         self.stalled_groups = StalledGroups(cluster, data.checks.producers, lags, router, core.metrics, data.traffic)
         self.stalled_consumers = StalledConsumerScan(cluster, lags, router, core.metrics)
         self.stalled_replicas = StalledReplicas(cluster, core.metrics)
+        self._retention = shards.retention
         self.blocked_keys = BlockedKeys(cluster, core.metrics)
         scans = (
             lags,
@@ -169,4 +170,7 @@ class Monitors:
             node_load(self.monitor.samples, self._loop_lags.median_s, self.monitor.flows, self._find_topic),
             self.stalled_consumers.found,
             self.stalled_consumers.unread,
+            unreceived_topics=sorted({topic for each in self._retention.values() for topic in each.unreceived})[
+                :SHOWN_MAX
+            ],
         )

@@ -160,9 +160,7 @@ def _add_retention_gauges(metrics: Metrics, cluster: Cluster, retention: Mapping
         return [({"shard": str(number)}, each.held) for number, each in retention.items() if each.held is not None]
 
     metrics.gauge("tallymq_oldest_needed_index", "Oldest Raft index whose bytes are needed, 0 if none is", oldest)
-    metrics.gauge(
-        "tallymq_retention_held_messages", "Messages past their retention that a group has not finished", held
-    )
+    metrics.gauge("tallymq_retention_held_messages", "Messages past their retention that are kept for a reader", held)
     names = "tallymq_retention_trimmed_batches", "tallymq_trimmed_batches"
     trimmed = "Batches trimmed since the start"
     _add_count(metrics, *names, trimmed, lambda: sum(each.trimmed_batches for each in retention.values()))

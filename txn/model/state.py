@@ -237,7 +237,7 @@ class Source(Struct, frozen=True):
     """Set for a mirrored batch, which keeps the identity and position of the original."""
     is_plain: bool = False
     """Whether the batch is known to have been published outside a transaction. The leader uses this only to choose
-    which dead letters to expire. No command's result may depend on it, because a replica that ran a version before 12
+    which messages to keep unread. No command's result may depend on it, because a replica that ran a version before 12
     has False here.
     """
 

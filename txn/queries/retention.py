@@ -1,11 +1,12 @@
-"""Queries about the groups that keep a queue's messages beyond the topic's retention."""
+"""Queries about what keeps a queue's messages beyond the topic's retention."""
 
 from __future__ import annotations
 
 from collections import Counter
+from itertools import takewhile
 
 from tallymq.txn.consumption.in_flight import entries_at
-from tallymq.txn.maintenance.trimming import trim_until, watermarks
+from tallymq.txn.maintenance.trimming import cursors, trim_until, watermarks
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.draft import reading
@@ -30,6 +31,23 @@ def holders(view: View, topic: str, number: int, now_ms: int) -> list[str]:
         if oldest is not None and (watermark < until or (queue.retention_ms > 0 and oldest.visible_ms <= old_ms)):
             found.append(group)
     return found
+
+
+def first_unread(view: View, queue: QueueInfo, start: int, until: int, read: range) -> int:
+    """Return the offset of the first committed message from `start` to `until` that nobody has read, or else `until`.
+
+    `read` are the offsets that readers without a group have had. A queue with groups has no such message, because the
+    groups hold what they have not finished. Neither does a mirror's copy count: it was published at another site.
+    """
+    draft = reading(view)
+    queue_id = keys.queue_id_of(queue.topic_id, queue.queue)
+    if any(cursors(draft, queue_id)):
+        return until
+    for entry in takewhile(lambda each: each.first_offset < until, entries_at(draft, queue_id, start)):
+        is_read = entry.first_offset in read and entry.first_offset + entry.count <= read.stop
+        if not (entry.source.is_plain or entry.source.origin is not None or is_read):
+            return entry.first_offset
+    return until
 
 
 def unfinished(view: View, queue: QueueInfo) -> Counter[str]:

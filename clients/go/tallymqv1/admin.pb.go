@@ -179,6 +179,59 @@ func (TopicState) EnumDescriptor() ([]byte, []int) {
 	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{2}
 }
 
+// Who set a group's filter on a topic.
+type FilterSetter int32
+
+const (
+	// There is no filter, or the cluster does not store who set it yet. Every consumer then inherits it.
+	FilterSetter_FILTER_SETTER_UNKNOWN FilterSetter = 0
+	// UpdateGroup, here or at the source of a mirror.
+	FilterSetter_FILTER_SETTER_OPERATOR FilterSetter = 1
+	// A consumer that stated it.
+	FilterSetter_FILTER_SETTER_CONSUMER FilterSetter = 2
+)
+
+// Enum value maps for FilterSetter.
+var (
+	FilterSetter_name = map[int32]string{
+		0: "FILTER_SETTER_UNKNOWN",
+		1: "FILTER_SETTER_OPERATOR",
+		2: "FILTER_SETTER_CONSUMER",
+	}
+	FilterSetter_value = map[string]int32{
+		"FILTER_SETTER_UNKNOWN":  0,
+		"FILTER_SETTER_OPERATOR": 1,
+		"FILTER_SETTER_CONSUMER": 2,
+	}
+)
+
+func (x FilterSetter) Enum() *FilterSetter {
+	p := new(FilterSetter)
+	*p = x
+	return p
+}
+
+func (x FilterSetter) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FilterSetter) Descriptor() protoreflect.EnumDescriptor {
+	return file_tallymq_proto_admin_proto_enumTypes[3].Descriptor()
+}
+
+func (FilterSetter) Type() protoreflect.EnumType {
+	return &file_tallymq_proto_admin_proto_enumTypes[3]
+}
+
+func (x FilterSetter) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FilterSetter.Descriptor instead.
+func (FilterSetter) EnumDescriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{3}
+}
+
 // Where a reset moves a group.
 type ResetTo int32
 
@@ -224,11 +277,11 @@ func (x ResetTo) String() string {
 }
 
 func (ResetTo) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[3].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[4].Descriptor()
 }
 
 func (ResetTo) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[3]
+	return &file_tallymq_proto_admin_proto_enumTypes[4]
 }
 
 func (x ResetTo) Number() protoreflect.EnumNumber {
@@ -237,7 +290,7 @@ func (x ResetTo) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ResetTo.Descriptor instead.
 func (ResetTo) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{3}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{4}
 }
 
 // What has become of a message at one offset, for a group.
@@ -286,11 +339,11 @@ func (x MessageFate) String() string {
 }
 
 func (MessageFate) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[4].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[5].Descriptor()
 }
 
 func (MessageFate) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[4]
+	return &file_tallymq_proto_admin_proto_enumTypes[5]
 }
 
 func (x MessageFate) Number() protoreflect.EnumNumber {
@@ -299,7 +352,7 @@ func (x MessageFate) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MessageFate.Descriptor instead.
 func (MessageFate) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{4}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{5}
 }
 
 // Where a message is.
@@ -363,11 +416,11 @@ func (x MessageState) String() string {
 }
 
 func (MessageState) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[5].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[6].Descriptor()
 }
 
 func (MessageState) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[5]
+	return &file_tallymq_proto_admin_proto_enumTypes[6]
 }
 
 func (x MessageState) Number() protoreflect.EnumNumber {
@@ -376,7 +429,7 @@ func (x MessageState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MessageState.Descriptor instead.
 func (MessageState) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{5}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{6}
 }
 
 // What a consumer group has done with a message.
@@ -440,11 +493,11 @@ func (x DeliveryState) String() string {
 }
 
 func (DeliveryState) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[6].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[7].Descriptor()
 }
 
 func (DeliveryState) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[6]
+	return &file_tallymq_proto_admin_proto_enumTypes[7]
 }
 
 func (x DeliveryState) Number() protoreflect.EnumNumber {
@@ -453,7 +506,7 @@ func (x DeliveryState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DeliveryState.Descriptor instead.
 func (DeliveryState) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{6}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{7}
 }
 
 // Whether a later message of its key has overtaken a dead letter, so that a redrive could overwrite newer data.
@@ -493,11 +546,11 @@ func (x Overtaken) String() string {
 }
 
 func (Overtaken) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[7].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[8].Descriptor()
 }
 
 func (Overtaken) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[7]
+	return &file_tallymq_proto_admin_proto_enumTypes[8]
 }
 
 func (x Overtaken) Number() protoreflect.EnumNumber {
@@ -506,7 +559,7 @@ func (x Overtaken) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Overtaken.Descriptor instead.
 func (Overtaken) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{7}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{8}
 }
 
 // Why a message is unfinished.
@@ -554,11 +607,11 @@ func (x UnfinishedState) String() string {
 }
 
 func (UnfinishedState) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[8].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[9].Descriptor()
 }
 
 func (UnfinishedState) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[8]
+	return &file_tallymq_proto_admin_proto_enumTypes[9]
 }
 
 func (x UnfinishedState) Number() protoreflect.EnumNumber {
@@ -567,7 +620,7 @@ func (x UnfinishedState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use UnfinishedState.Descriptor instead.
 func (UnfinishedState) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{8}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{9}
 }
 
 // The state of a transaction.
@@ -611,11 +664,11 @@ func (x TransactionState) String() string {
 }
 
 func (TransactionState) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[9].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[10].Descriptor()
 }
 
 func (TransactionState) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[9]
+	return &file_tallymq_proto_admin_proto_enumTypes[10]
 }
 
 func (x TransactionState) Number() protoreflect.EnumNumber {
@@ -624,7 +677,7 @@ func (x TransactionState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TransactionState.Descriptor instead.
 func (TransactionState) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{9}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{10}
 }
 
 // The kind of an event in the life of a transaction or its message.
@@ -711,11 +764,11 @@ func (x TransactionEventKind) String() string {
 }
 
 func (TransactionEventKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[10].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[11].Descriptor()
 }
 
 func (TransactionEventKind) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[10]
+	return &file_tallymq_proto_admin_proto_enumTypes[11]
 }
 
 func (x TransactionEventKind) Number() protoreflect.EnumNumber {
@@ -724,7 +777,7 @@ func (x TransactionEventKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TransactionEventKind.Descriptor instead.
 func (TransactionEventKind) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{10}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{11}
 }
 
 // The stage of a node in the registry.
@@ -772,11 +825,11 @@ func (x NodeStage) String() string {
 }
 
 func (NodeStage) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[11].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[12].Descriptor()
 }
 
 func (NodeStage) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[11]
+	return &file_tallymq_proto_admin_proto_enumTypes[12]
 }
 
 func (x NodeStage) Number() protoreflect.EnumNumber {
@@ -785,7 +838,7 @@ func (x NodeStage) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use NodeStage.Descriptor instead.
 func (NodeStage) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{11}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{12}
 }
 
 // What to read of a captured shard.
@@ -829,11 +882,11 @@ func (x BackupPart) String() string {
 }
 
 func (BackupPart) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[12].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[13].Descriptor()
 }
 
 func (BackupPart) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[12]
+	return &file_tallymq_proto_admin_proto_enumTypes[13]
 }
 
 func (x BackupPart) Number() protoreflect.EnumNumber {
@@ -842,7 +895,7 @@ func (x BackupPart) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BackupPart.Descriptor instead.
 func (BackupPart) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{12}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{13}
 }
 
 // The kind of a node operation.
@@ -886,11 +939,11 @@ func (x OperationKind) String() string {
 }
 
 func (OperationKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[13].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[14].Descriptor()
 }
 
 func (OperationKind) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[13]
+	return &file_tallymq_proto_admin_proto_enumTypes[14]
 }
 
 func (x OperationKind) Number() protoreflect.EnumNumber {
@@ -899,7 +952,7 @@ func (x OperationKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OperationKind.Descriptor instead.
 func (OperationKind) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{13}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{14}
 }
 
 // The stage of a node operation.
@@ -951,11 +1004,11 @@ func (x OperationStage) String() string {
 }
 
 func (OperationStage) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[14].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[15].Descriptor()
 }
 
 func (OperationStage) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[14]
+	return &file_tallymq_proto_admin_proto_enumTypes[15]
 }
 
 func (x OperationStage) Number() protoreflect.EnumNumber {
@@ -964,7 +1017,7 @@ func (x OperationStage) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OperationStage.Descriptor instead.
 func (OperationStage) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{14}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{15}
 }
 
 // The kind of a step in a plan.
@@ -1016,11 +1069,11 @@ func (x PlanStepKind) String() string {
 }
 
 func (PlanStepKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[15].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[16].Descriptor()
 }
 
 func (PlanStepKind) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[15]
+	return &file_tallymq_proto_admin_proto_enumTypes[16]
 }
 
 func (x PlanStepKind) Number() protoreflect.EnumNumber {
@@ -1029,7 +1082,7 @@ func (x PlanStepKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PlanStepKind.Descriptor instead.
 func (PlanStepKind) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{15}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{16}
 }
 
 // Whether grants are checked.
@@ -1073,11 +1126,11 @@ func (x AuthMode) String() string {
 }
 
 func (AuthMode) Descriptor() protoreflect.EnumDescriptor {
-	return file_tallymq_proto_admin_proto_enumTypes[16].Descriptor()
+	return file_tallymq_proto_admin_proto_enumTypes[17].Descriptor()
 }
 
 func (AuthMode) Type() protoreflect.EnumType {
-	return &file_tallymq_proto_admin_proto_enumTypes[16]
+	return &file_tallymq_proto_admin_proto_enumTypes[17]
 }
 
 func (x AuthMode) Number() protoreflect.EnumNumber {
@@ -1086,7 +1139,7 @@ func (x AuthMode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuthMode.Descriptor instead.
 func (AuthMode) EnumDescriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{16}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{17}
 }
 
 // A topic's settings.
@@ -2751,7 +2804,9 @@ type GroupTopicOptions struct {
 	// Name of the topic. [name, 1 to 255 bytes]
 	Topic string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	// The options.
-	Options       *GroupOptions `protobuf:"bytes,2,opt,name=options,proto3" json:"options,omitempty"`
+	Options *GroupOptions `protobuf:"bytes,2,opt,name=options,proto3" json:"options,omitempty"`
+	// Who set the filter. A consumer that states no filter inherits an operator's, but not another consumer's.
+	FilterSetter  FilterSetter `protobuf:"varint,3,opt,name=filter_setter,json=filterSetter,proto3,enum=tallymq.v1.FilterSetter" json:"filter_setter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2798,6 +2853,13 @@ func (x *GroupTopicOptions) GetOptions() *GroupOptions {
 		return x.Options
 	}
 	return nil
+}
+
+func (x *GroupTopicOptions) GetFilterSetter() FilterSetter {
+	if x != nil {
+		return x.FilterSetter
+	}
+	return FilterSetter_FILTER_SETTER_UNKNOWN
 }
 
 // A group's position on a queue.
@@ -10902,8 +10964,10 @@ type MirrorPage struct {
 	// Visible time of the stream's newest purged message, or 0. What a group has finished says nothing about the
 	// messages up to this time. [Unix ms, 0 to 2^52]
 	PurgedUntilTimeMs int64 `protobuf:"varint,8,opt,name=purged_until_time_ms,json=purgedUntilTimeMs,proto3" json:"purged_until_time_ms,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The filters of the requested groups that have or had one. [0 to 32 elements]
+	Filters       []*MirrorFilter `protobuf:"bytes,9,rep,name=filters,proto3" json:"filters,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MirrorPage) Reset() {
@@ -10992,6 +11056,86 @@ func (x *MirrorPage) GetPurgedUntilTimeMs() int64 {
 	return 0
 }
 
+func (x *MirrorPage) GetFilters() []*MirrorFilter {
+	if x != nil {
+		return x.Filters
+	}
+	return nil
+}
+
+// The filter that a group's consumers inherit at a mirror's source.
+type MirrorFilter struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the group. [name, 1 to 255 bytes]
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// As in GroupOptions. [text, 0 to 1,024 bytes]
+	Tags string `protobuf:"bytes,2,opt,name=tags,proto3" json:"tags,omitempty"`
+	// As in GroupOptions. [text, 0 to 2,048 bytes]
+	Where string `protobuf:"bytes,3,opt,name=where,proto3" json:"where,omitempty"`
+	// When it was set or removed; 0 if that is not known. [Unix ms, 0 to 2^52]
+	TimeMs        int64 `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorFilter) Reset() {
+	*x = MirrorFilter{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorFilter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorFilter) ProtoMessage() {}
+
+func (x *MirrorFilter) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorFilter.ProtoReflect.Descriptor instead.
+func (*MirrorFilter) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
+}
+
+func (x *MirrorFilter) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *MirrorFilter) GetTags() string {
+	if x != nil {
+		return x.Tags
+	}
+	return ""
+}
+
+func (x *MirrorFilter) GetWhere() string {
+	if x != nil {
+		return x.Where
+	}
+	return ""
+}
+
+func (x *MirrorFilter) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
 // Pushes a group's messages or transaction checks to a URL. No call returns its secret.
 type Webhook struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -11031,7 +11175,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11043,7 +11187,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11056,7 +11200,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *Webhook) GetName() string {
@@ -11193,7 +11337,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11205,7 +11349,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11218,7 +11362,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -11314,7 +11458,7 @@ type UpdateWebhookRequest struct {
 
 func (x *UpdateWebhookRequest) Reset() {
 	*x = UpdateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11326,7 +11470,7 @@ func (x *UpdateWebhookRequest) String() string {
 func (*UpdateWebhookRequest) ProtoMessage() {}
 
 func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11339,7 +11483,7 @@ func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*UpdateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *UpdateWebhookRequest) GetName() string {
@@ -11404,7 +11548,7 @@ type GetWebhookRequest struct {
 
 func (x *GetWebhookRequest) Reset() {
 	*x = GetWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11416,7 +11560,7 @@ func (x *GetWebhookRequest) String() string {
 func (*GetWebhookRequest) ProtoMessage() {}
 
 func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11429,7 +11573,7 @@ func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWebhookRequest.ProtoReflect.Descriptor instead.
 func (*GetWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *GetWebhookRequest) GetName() string {
@@ -11457,7 +11601,7 @@ type WebhookReply struct {
 
 func (x *WebhookReply) Reset() {
 	*x = WebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11469,7 +11613,7 @@ func (x *WebhookReply) String() string {
 func (*WebhookReply) ProtoMessage() {}
 
 func (x *WebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11482,7 +11626,7 @@ func (x *WebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookReply.ProtoReflect.Descriptor instead.
 func (*WebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *WebhookReply) GetWebhook() *Webhook {
@@ -11505,7 +11649,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11517,7 +11661,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11530,7 +11674,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -11556,7 +11700,7 @@ type DeleteWebhookReply struct {
 
 func (x *DeleteWebhookReply) Reset() {
 	*x = DeleteWebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11568,7 +11712,7 @@ func (x *DeleteWebhookReply) String() string {
 func (*DeleteWebhookReply) ProtoMessage() {}
 
 func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11581,7 +11725,7 @@ func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookReply.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
 }
 
 // Lists the webhooks of the groups that the caller may see.
@@ -11593,7 +11737,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11605,7 +11749,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11618,7 +11762,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
 }
 
 // The webhooks.
@@ -11632,7 +11776,7 @@ type ListWebhooksReply struct {
 
 func (x *ListWebhooksReply) Reset() {
 	*x = ListWebhooksReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11644,7 +11788,7 @@ func (x *ListWebhooksReply) String() string {
 func (*ListWebhooksReply) ProtoMessage() {}
 
 func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11657,7 +11801,7 @@ func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksReply.ProtoReflect.Descriptor instead.
 func (*ListWebhooksReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ListWebhooksReply) GetWebhooks() []*Webhook {
@@ -11692,7 +11836,7 @@ type Quotas struct {
 
 func (x *Quotas) Reset() {
 	*x = Quotas{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11704,7 +11848,7 @@ func (x *Quotas) String() string {
 func (*Quotas) ProtoMessage() {}
 
 func (x *Quotas) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11717,7 +11861,7 @@ func (x *Quotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quotas.ProtoReflect.Descriptor instead.
 func (*Quotas) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *Quotas) GetMessagesPerSecond() uint64 {
@@ -11784,7 +11928,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11796,7 +11940,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11809,7 +11953,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *Account) GetName() string {
@@ -11846,7 +11990,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11858,7 +12002,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11871,7 +12015,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -11899,7 +12043,7 @@ type CreateTenantReply struct {
 
 func (x *CreateTenantReply) Reset() {
 	*x = CreateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11911,7 +12055,7 @@ func (x *CreateTenantReply) String() string {
 func (*CreateTenantReply) ProtoMessage() {}
 
 func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11924,7 +12068,7 @@ func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantReply.ProtoReflect.Descriptor instead.
 func (*CreateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *CreateTenantReply) GetTenant() *Account {
@@ -11947,7 +12091,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11959,7 +12103,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11972,7 +12116,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -12000,7 +12144,7 @@ type UpdateTenantReply struct {
 
 func (x *UpdateTenantReply) Reset() {
 	*x = UpdateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12012,7 +12156,7 @@ func (x *UpdateTenantReply) String() string {
 func (*UpdateTenantReply) ProtoMessage() {}
 
 func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12025,7 +12169,7 @@ func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantReply.ProtoReflect.Descriptor instead.
 func (*UpdateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *UpdateTenantReply) GetTenant() *Account {
@@ -12046,7 +12190,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12058,7 +12202,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12071,7 +12215,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *DeleteTenantRequest) GetName() string {
@@ -12090,7 +12234,7 @@ type DeleteTenantReply struct {
 
 func (x *DeleteTenantReply) Reset() {
 	*x = DeleteTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12102,7 +12246,7 @@ func (x *DeleteTenantReply) String() string {
 func (*DeleteTenantReply) ProtoMessage() {}
 
 func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12115,7 +12259,7 @@ func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantReply.ProtoReflect.Descriptor instead.
 func (*DeleteTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
 }
 
 // Lists the tenants that the caller may see.
@@ -12127,7 +12271,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12139,7 +12283,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12152,7 +12296,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
 }
 
 // The tenants.
@@ -12166,7 +12310,7 @@ type ListTenantsReply struct {
 
 func (x *ListTenantsReply) Reset() {
 	*x = ListTenantsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12178,7 +12322,7 @@ func (x *ListTenantsReply) String() string {
 func (*ListTenantsReply) ProtoMessage() {}
 
 func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12191,7 +12335,7 @@ func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsReply.ProtoReflect.Descriptor instead.
 func (*ListTenantsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListTenantsReply) GetTenants() []*Account {
@@ -12212,7 +12356,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12224,7 +12368,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12237,7 +12381,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -12262,7 +12406,7 @@ type GetTenantReply struct {
 
 func (x *GetTenantReply) Reset() {
 	*x = GetTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12274,7 +12418,7 @@ func (x *GetTenantReply) String() string {
 func (*GetTenantReply) ProtoMessage() {}
 
 func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12287,7 +12431,7 @@ func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantReply.ProtoReflect.Descriptor instead.
 func (*GetTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *GetTenantReply) GetTenant() *Account {
@@ -12324,7 +12468,7 @@ type UpdateUserQuotasRequest struct {
 
 func (x *UpdateUserQuotasRequest) Reset() {
 	*x = UpdateUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12336,7 +12480,7 @@ func (x *UpdateUserQuotasRequest) String() string {
 func (*UpdateUserQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12349,7 +12493,7 @@ func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *UpdateUserQuotasRequest) GetName() string {
@@ -12377,7 +12521,7 @@ type UpdateUserQuotasReply struct {
 
 func (x *UpdateUserQuotasReply) Reset() {
 	*x = UpdateUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12389,7 +12533,7 @@ func (x *UpdateUserQuotasReply) String() string {
 func (*UpdateUserQuotasReply) ProtoMessage() {}
 
 func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12402,7 +12546,7 @@ func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *UpdateUserQuotasReply) GetUser() *Account {
@@ -12423,7 +12567,7 @@ type GetUserQuotasRequest struct {
 
 func (x *GetUserQuotasRequest) Reset() {
 	*x = GetUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12435,7 +12579,7 @@ func (x *GetUserQuotasRequest) String() string {
 func (*GetUserQuotasRequest) ProtoMessage() {}
 
 func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12448,7 +12592,7 @@ func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *GetUserQuotasRequest) GetName() string {
@@ -12469,7 +12613,7 @@ type GetUserQuotasReply struct {
 
 func (x *GetUserQuotasReply) Reset() {
 	*x = GetUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12481,7 +12625,7 @@ func (x *GetUserQuotasReply) String() string {
 func (*GetUserQuotasReply) ProtoMessage() {}
 
 func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12494,7 +12638,7 @@ func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *GetUserQuotasReply) GetUser() *Account {
@@ -12513,7 +12657,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12525,7 +12669,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12538,7 +12682,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
 }
 
 // The cluster as the responding node sees it.
@@ -12560,7 +12704,7 @@ type GetClusterStatusReply struct {
 
 func (x *GetClusterStatusReply) Reset() {
 	*x = GetClusterStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12572,7 +12716,7 @@ func (x *GetClusterStatusReply) String() string {
 func (*GetClusterStatusReply) ProtoMessage() {}
 
 func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12585,7 +12729,7 @@ func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusReply.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *GetClusterStatusReply) GetCluster() string {
@@ -12646,7 +12790,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12658,7 +12802,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12671,7 +12815,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *NodeStatus) GetNode() string {
@@ -12748,7 +12892,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12760,7 +12904,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12773,7 +12917,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *ShardStatus) GetShard() uint32 {
@@ -12841,7 +12985,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12853,7 +12997,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12866,7 +13010,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
 }
 
 // All nodes known to the responding node. For a node's own report, call GetNode on that node.
@@ -12884,7 +13028,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12896,7 +13040,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12909,7 +13053,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *ListNodesReply) GetCluster() string {
@@ -12947,7 +13091,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12959,7 +13103,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12972,7 +13116,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -13004,7 +13148,7 @@ type GetNodeReply struct {
 
 func (x *GetNodeReply) Reset() {
 	*x = GetNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13016,7 +13160,7 @@ func (x *GetNodeReply) String() string {
 func (*GetNodeReply) ProtoMessage() {}
 
 func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13029,7 +13173,7 @@ func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReply.ProtoReflect.Descriptor instead.
 func (*GetNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *GetNodeReply) GetCluster() string {
@@ -13138,14 +13282,17 @@ type NodeReport struct {
 	// Those that it or its gateways have seen in use, soonest expiry first. [0 to 100 elements]
 	ExpiringCredentials []*ExpiringCredential `protobuf:"bytes,65,rep,name=expiring_credentials,json=expiringCredentials,proto3" json:"expiring_credentials,omitempty"`
 	// Whether it is short of memory, and so rejects new messages except those of critical topics. Absent before 0.10.0.
-	MemoryAlarm   bool `protobuf:"varint,70,opt,name=memory_alarm,json=memoryAlarm,proto3" json:"memory_alarm,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MemoryAlarm bool `protobuf:"varint,70,opt,name=memory_alarm,json=memoryAlarm,proto3" json:"memory_alarm,omitempty"`
+	// The topics without groups whose queues, on the shards that it leads, keep a transaction's message beyond the
+	// default retention because nobody has read it. The first by name. [0 to 100 elements]
+	UnreceivedTopics []string `protobuf:"bytes,75,rep,name=unreceived_topics,json=unreceivedTopics,proto3" json:"unreceived_topics,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13157,7 +13304,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13170,7 +13317,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *NodeReport) GetVersion() string {
@@ -13432,6 +13579,13 @@ func (x *NodeReport) GetMemoryAlarm() bool {
 	return false
 }
 
+func (x *NodeReport) GetUnreceivedTopics() []string {
+	if x != nil {
+		return x.UnreceivedTopics
+	}
+	return nil
+}
+
 // A topic with unfinished messages of a group whose consumers all read other topics.
 type UnreadTopic struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -13447,7 +13601,7 @@ type UnreadTopic struct {
 
 func (x *UnreadTopic) Reset() {
 	*x = UnreadTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13459,7 +13613,7 @@ func (x *UnreadTopic) String() string {
 func (*UnreadTopic) ProtoMessage() {}
 
 func (x *UnreadTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13472,7 +13626,7 @@ func (x *UnreadTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreadTopic.ProtoReflect.Descriptor instead.
 func (*UnreadTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *UnreadTopic) GetGroup() string {
@@ -13513,7 +13667,7 @@ type ExpiringCredential struct {
 
 func (x *ExpiringCredential) Reset() {
 	*x = ExpiringCredential{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13525,7 +13679,7 @@ func (x *ExpiringCredential) String() string {
 func (*ExpiringCredential) ProtoMessage() {}
 
 func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13538,7 +13692,7 @@ func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpiringCredential.ProtoReflect.Descriptor instead.
 func (*ExpiringCredential) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *ExpiringCredential) GetUser() string {
@@ -13584,7 +13738,7 @@ type UpgradeStatus struct {
 
 func (x *UpgradeStatus) Reset() {
 	*x = UpgradeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13596,7 +13750,7 @@ func (x *UpgradeStatus) String() string {
 func (*UpgradeStatus) ProtoMessage() {}
 
 func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13609,7 +13763,7 @@ func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStatus.ProtoReflect.Descriptor instead.
 func (*UpgradeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *UpgradeStatus) GetHolds() bool {
@@ -13650,7 +13804,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13662,7 +13816,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13675,7 +13829,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *NodeLoad) GetBusyPercent() uint32 {
@@ -13716,7 +13870,7 @@ type BusyTopic struct {
 
 func (x *BusyTopic) Reset() {
 	*x = BusyTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13728,7 +13882,7 @@ func (x *BusyTopic) String() string {
 func (*BusyTopic) ProtoMessage() {}
 
 func (x *BusyTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13741,7 +13895,7 @@ func (x *BusyTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BusyTopic.ProtoReflect.Descriptor instead.
 func (*BusyTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *BusyTopic) GetTopic() string {
@@ -13797,7 +13951,7 @@ type NodeSetup struct {
 
 func (x *NodeSetup) Reset() {
 	*x = NodeSetup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13809,7 +13963,7 @@ func (x *NodeSetup) String() string {
 func (*NodeSetup) ProtoMessage() {}
 
 func (x *NodeSetup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13822,7 +13976,7 @@ func (x *NodeSetup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSetup.ProtoReflect.Descriptor instead.
 func (*NodeSetup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *NodeSetup) GetPublicListeners() []string {
@@ -13887,7 +14041,7 @@ type NodeZone struct {
 
 func (x *NodeZone) Reset() {
 	*x = NodeZone{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13899,7 +14053,7 @@ func (x *NodeZone) String() string {
 func (*NodeZone) ProtoMessage() {}
 
 func (x *NodeZone) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13912,7 +14066,7 @@ func (x *NodeZone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeZone.ProtoReflect.Descriptor instead.
 func (*NodeZone) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *NodeZone) GetNode() string {
@@ -13946,7 +14100,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13958,7 +14112,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13971,7 +14125,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *DiskStatus) GetSyncMs() uint64 {
@@ -14017,7 +14171,7 @@ type StalledReplica struct {
 
 func (x *StalledReplica) Reset() {
 	*x = StalledReplica{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14029,7 +14183,7 @@ func (x *StalledReplica) String() string {
 func (*StalledReplica) ProtoMessage() {}
 
 func (x *StalledReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14042,7 +14196,7 @@ func (x *StalledReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledReplica.ProtoReflect.Descriptor instead.
 func (*StalledReplica) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *StalledReplica) GetShard() uint32 {
@@ -14083,7 +14237,7 @@ type BlockedKey struct {
 
 func (x *BlockedKey) Reset() {
 	*x = BlockedKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14095,7 +14249,7 @@ func (x *BlockedKey) String() string {
 func (*BlockedKey) ProtoMessage() {}
 
 func (x *BlockedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14108,7 +14262,7 @@ func (x *BlockedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedKey.ProtoReflect.Descriptor instead.
 func (*BlockedKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *BlockedKey) GetTopic() string {
@@ -14159,7 +14313,7 @@ type StalledConsumers struct {
 
 func (x *StalledConsumers) Reset() {
 	*x = StalledConsumers{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14171,7 +14325,7 @@ func (x *StalledConsumers) String() string {
 func (*StalledConsumers) ProtoMessage() {}
 
 func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14184,7 +14338,7 @@ func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledConsumers.ProtoReflect.Descriptor instead.
 func (*StalledConsumers) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *StalledConsumers) GetGroup() string {
@@ -14235,7 +14389,7 @@ type StalledGroup struct {
 
 func (x *StalledGroup) Reset() {
 	*x = StalledGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14247,7 +14401,7 @@ func (x *StalledGroup) String() string {
 func (*StalledGroup) ProtoMessage() {}
 
 func (x *StalledGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14260,7 +14414,7 @@ func (x *StalledGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledGroup.ProtoReflect.Descriptor instead.
 func (*StalledGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *StalledGroup) GetGroup() string {
@@ -14290,7 +14444,7 @@ type UnprotectedGroup struct {
 
 func (x *UnprotectedGroup) Reset() {
 	*x = UnprotectedGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14302,7 +14456,7 @@ func (x *UnprotectedGroup) String() string {
 func (*UnprotectedGroup) ProtoMessage() {}
 
 func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14315,7 +14469,7 @@ func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnprotectedGroup.ProtoReflect.Descriptor instead.
 func (*UnprotectedGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *UnprotectedGroup) GetGroup() string {
@@ -14343,7 +14497,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14355,7 +14509,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14368,7 +14522,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *GetHistoryRequest) GetLimit() uint32 {
@@ -14397,7 +14551,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14409,7 +14563,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14422,7 +14576,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *GetHistoryReply) GetCluster() string {
@@ -14503,7 +14657,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14515,7 +14669,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14528,7 +14682,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *HistorySample) GetTimeMs() int64 {
@@ -14659,7 +14813,7 @@ type GetFlowsRequest struct {
 
 func (x *GetFlowsRequest) Reset() {
 	*x = GetFlowsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14671,7 +14825,7 @@ func (x *GetFlowsRequest) String() string {
 func (*GetFlowsRequest) ProtoMessage() {}
 
 func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14684,7 +14838,7 @@ func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
 }
 
 // One node's flows, with the rates of the last 20 to 30 s. For the cluster's, ask every node and add them up.
@@ -14704,7 +14858,7 @@ type GetFlowsReply struct {
 
 func (x *GetFlowsReply) Reset() {
 	*x = GetFlowsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14716,7 +14870,7 @@ func (x *GetFlowsReply) String() string {
 func (*GetFlowsReply) ProtoMessage() {}
 
 func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14729,7 +14883,7 @@ func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsReply.ProtoReflect.Descriptor instead.
 func (*GetFlowsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *GetFlowsReply) GetCluster() string {
@@ -14775,7 +14929,7 @@ type ProducerFlow struct {
 
 func (x *ProducerFlow) Reset() {
 	*x = ProducerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14787,7 +14941,7 @@ func (x *ProducerFlow) String() string {
 func (*ProducerFlow) ProtoMessage() {}
 
 func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14800,7 +14954,7 @@ func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerFlow.ProtoReflect.Descriptor instead.
 func (*ProducerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *ProducerFlow) GetGroup() string {
@@ -14843,7 +14997,7 @@ type ConsumerFlow struct {
 
 func (x *ConsumerFlow) Reset() {
 	*x = ConsumerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14855,7 +15009,7 @@ func (x *ConsumerFlow) String() string {
 func (*ConsumerFlow) ProtoMessage() {}
 
 func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14868,7 +15022,7 @@ func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerFlow.ProtoReflect.Descriptor instead.
 func (*ConsumerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *ConsumerFlow) GetGroup() string {
@@ -14930,7 +15084,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14942,7 +15096,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14955,7 +15109,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *GatewayStatus) GetGateway() string {
@@ -15036,7 +15190,7 @@ type GroupLag struct {
 
 func (x *GroupLag) Reset() {
 	*x = GroupLag{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15048,7 +15202,7 @@ func (x *GroupLag) String() string {
 func (*GroupLag) ProtoMessage() {}
 
 func (x *GroupLag) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15061,7 +15215,7 @@ func (x *GroupLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLag.ProtoReflect.Descriptor instead.
 func (*GroupLag) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *GroupLag) GetGroup() string {
@@ -15138,7 +15292,7 @@ type DeadLetterCounts struct {
 
 func (x *DeadLetterCounts) Reset() {
 	*x = DeadLetterCounts{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15150,7 +15304,7 @@ func (x *DeadLetterCounts) String() string {
 func (*DeadLetterCounts) ProtoMessage() {}
 
 func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15163,7 +15317,7 @@ func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCounts.ProtoReflect.Descriptor instead.
 func (*DeadLetterCounts) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *DeadLetterCounts) GetGroups() []*DeadLetterCount {
@@ -15188,7 +15342,7 @@ type DeadLetterCount struct {
 
 func (x *DeadLetterCount) Reset() {
 	*x = DeadLetterCount{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15200,7 +15354,7 @@ func (x *DeadLetterCount) String() string {
 func (*DeadLetterCount) ProtoMessage() {}
 
 func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15213,7 +15367,7 @@ func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCount.ProtoReflect.Descriptor instead.
 func (*DeadLetterCount) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *DeadLetterCount) GetGroup() string {
@@ -15250,7 +15404,7 @@ type CertificateStatus struct {
 
 func (x *CertificateStatus) Reset() {
 	*x = CertificateStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15262,7 +15416,7 @@ func (x *CertificateStatus) String() string {
 func (*CertificateStatus) ProtoMessage() {}
 
 func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15275,7 +15429,7 @@ func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateStatus.ProtoReflect.Descriptor instead.
 func (*CertificateStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *CertificateStatus) GetShownTo() string {
@@ -15305,7 +15459,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15317,7 +15471,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15330,7 +15484,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *ListShardsRequest) GetFirstShard() uint32 {
@@ -15362,7 +15516,7 @@ type ListShardsReply struct {
 
 func (x *ListShardsReply) Reset() {
 	*x = ListShardsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15374,7 +15528,7 @@ func (x *ListShardsReply) String() string {
 func (*ListShardsReply) ProtoMessage() {}
 
 func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15387,7 +15541,7 @@ func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsReply.ProtoReflect.Descriptor instead.
 func (*ListShardsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *ListShardsReply) GetCluster() string {
@@ -15424,7 +15578,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15436,7 +15590,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15449,7 +15603,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *BeginBackupRequest) GetSession() uint64 {
@@ -15479,7 +15633,7 @@ type BeginBackupReply struct {
 
 func (x *BeginBackupReply) Reset() {
 	*x = BeginBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15491,7 +15645,7 @@ func (x *BeginBackupReply) String() string {
 func (*BeginBackupReply) ProtoMessage() {}
 
 func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15504,7 +15658,7 @@ func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupReply.ProtoReflect.Descriptor instead.
 func (*BeginBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *BeginBackupReply) GetShards() []*BackupShard {
@@ -15542,7 +15696,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15554,7 +15708,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15567,7 +15721,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -15623,7 +15777,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15635,7 +15789,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15648,7 +15802,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *ConfirmBackupRequest) GetSession() uint64 {
@@ -15667,7 +15821,7 @@ type ConfirmBackupReply struct {
 
 func (x *ConfirmBackupReply) Reset() {
 	*x = ConfirmBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15679,7 +15833,7 @@ func (x *ConfirmBackupReply) String() string {
 func (*ConfirmBackupReply) ProtoMessage() {}
 
 func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15692,7 +15846,7 @@ func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupReply.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
 }
 
 // Asks for a page of a captured shard.
@@ -15718,7 +15872,7 @@ type GetBackupPageRequest struct {
 
 func (x *GetBackupPageRequest) Reset() {
 	*x = GetBackupPageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15730,7 +15884,7 @@ func (x *GetBackupPageRequest) String() string {
 func (*GetBackupPageRequest) ProtoMessage() {}
 
 func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15743,7 +15897,7 @@ func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupPageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *GetBackupPageRequest) GetSession() uint64 {
@@ -15812,7 +15966,7 @@ type GetBackupPageReply struct {
 
 func (x *GetBackupPageReply) Reset() {
 	*x = GetBackupPageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15824,7 +15978,7 @@ func (x *GetBackupPageReply) String() string {
 func (*GetBackupPageReply) ProtoMessage() {}
 
 func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15837,7 +15991,7 @@ func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageReply.ProtoReflect.Descriptor instead.
 func (*GetBackupPageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *GetBackupPageReply) GetData() []byte {
@@ -15879,7 +16033,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15891,7 +16045,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15904,7 +16058,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *EndBackupRequest) GetSession() uint64 {
@@ -15923,7 +16077,7 @@ type EndBackupReply struct {
 
 func (x *EndBackupReply) Reset() {
 	*x = EndBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15935,7 +16089,7 @@ func (x *EndBackupReply) String() string {
 func (*EndBackupReply) ProtoMessage() {}
 
 func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15948,7 +16102,7 @@ func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupReply.ProtoReflect.Descriptor instead.
 func (*EndBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
 }
 
 // Asks for the responding node's replica of a shard. A node without one returns NOT_LEADER with the leader's address.
@@ -15962,7 +16116,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15974,7 +16128,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15987,7 +16141,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *GetShardRequest) GetShard() uint32 {
@@ -16012,7 +16166,7 @@ type GetShardReply struct {
 
 func (x *GetShardReply) Reset() {
 	*x = GetShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16024,7 +16178,7 @@ func (x *GetShardReply) String() string {
 func (*GetShardReply) ProtoMessage() {}
 
 func (x *GetShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16037,7 +16191,7 @@ func (x *GetShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardReply.ProtoReflect.Descriptor instead.
 func (*GetShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *GetShardReply) GetCluster() string {
@@ -16092,7 +16246,7 @@ type ShardReport struct {
 
 func (x *ShardReport) Reset() {
 	*x = ShardReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16104,7 +16258,7 @@ func (x *ShardReport) String() string {
 func (*ShardReport) ProtoMessage() {}
 
 func (x *ShardReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16117,7 +16271,7 @@ func (x *ShardReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReport.ProtoReflect.Descriptor instead.
 func (*ShardReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *ShardReport) GetStatus() *ShardStatus {
@@ -16218,7 +16372,7 @@ type PeerCopy struct {
 
 func (x *PeerCopy) Reset() {
 	*x = PeerCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16230,7 +16384,7 @@ func (x *PeerCopy) String() string {
 func (*PeerCopy) ProtoMessage() {}
 
 func (x *PeerCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16243,7 +16397,7 @@ func (x *PeerCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCopy.ProtoReflect.Descriptor instead.
 func (*PeerCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *PeerCopy) GetNode() string {
@@ -16325,7 +16479,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16337,7 +16491,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16350,7 +16504,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *Operation) GetOperation() uint64 {
@@ -16468,7 +16622,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16480,7 +16634,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16493,7 +16647,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *PlanStep) GetKind() PlanStepKind {
@@ -16541,7 +16695,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16553,7 +16707,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16566,7 +16720,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *AddNodeRequest) GetNode() string {
@@ -16613,7 +16767,7 @@ type AddNodeReply struct {
 
 func (x *AddNodeReply) Reset() {
 	*x = AddNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16625,7 +16779,7 @@ func (x *AddNodeReply) String() string {
 func (*AddNodeReply) ProtoMessage() {}
 
 func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16638,7 +16792,7 @@ func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeReply.ProtoReflect.Descriptor instead.
 func (*AddNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *AddNodeReply) GetSteps() []*PlanStep {
@@ -16675,7 +16829,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16687,7 +16841,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16700,7 +16854,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -16730,7 +16884,7 @@ type RemoveNodeReply struct {
 
 func (x *RemoveNodeReply) Reset() {
 	*x = RemoveNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16742,7 +16896,7 @@ func (x *RemoveNodeReply) String() string {
 func (*RemoveNodeReply) ProtoMessage() {}
 
 func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16755,7 +16909,7 @@ func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*RemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *RemoveNodeReply) GetSteps() []*PlanStep {
@@ -16792,7 +16946,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16804,7 +16958,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16817,7 +16971,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *ReplaceNodeRequest) GetNode() string {
@@ -16871,7 +17025,7 @@ type ReplaceNodeReply struct {
 
 func (x *ReplaceNodeReply) Reset() {
 	*x = ReplaceNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16883,7 +17037,7 @@ func (x *ReplaceNodeReply) String() string {
 func (*ReplaceNodeReply) ProtoMessage() {}
 
 func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16896,7 +17050,7 @@ func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeReply.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *ReplaceNodeReply) GetSteps() []*PlanStep {
@@ -16935,7 +17089,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16947,7 +17101,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16960,7 +17114,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -16997,7 +17151,7 @@ type TransferShardReply struct {
 
 func (x *TransferShardReply) Reset() {
 	*x = TransferShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17009,7 +17163,7 @@ func (x *TransferShardReply) String() string {
 func (*TransferShardReply) ProtoMessage() {}
 
 func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17022,7 +17176,7 @@ func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardReply.ProtoReflect.Descriptor instead.
 func (*TransferShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *TransferShardReply) GetSteps() []*PlanStep {
@@ -17053,7 +17207,7 @@ type SyncShardTimeRequest struct {
 
 func (x *SyncShardTimeRequest) Reset() {
 	*x = SyncShardTimeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17065,7 +17219,7 @@ func (x *SyncShardTimeRequest) String() string {
 func (*SyncShardTimeRequest) ProtoMessage() {}
 
 func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17078,7 +17232,7 @@ func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeRequest.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *SyncShardTimeRequest) GetShard() uint32 {
@@ -17108,7 +17262,7 @@ type SyncShardTimeReply struct {
 
 func (x *SyncShardTimeReply) Reset() {
 	*x = SyncShardTimeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17120,7 +17274,7 @@ func (x *SyncShardTimeReply) String() string {
 func (*SyncShardTimeReply) ProtoMessage() {}
 
 func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17133,7 +17287,7 @@ func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeReply.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *SyncShardTimeReply) GetAheadMs() int64 {
@@ -17165,7 +17319,7 @@ type ResizeClusterRequest struct {
 
 func (x *ResizeClusterRequest) Reset() {
 	*x = ResizeClusterRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17177,7 +17331,7 @@ func (x *ResizeClusterRequest) String() string {
 func (*ResizeClusterRequest) ProtoMessage() {}
 
 func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17190,7 +17344,7 @@ func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ResizeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *ResizeClusterRequest) GetShardCount() uint32 {
@@ -17229,7 +17383,7 @@ type ResizeClusterReply struct {
 
 func (x *ResizeClusterReply) Reset() {
 	*x = ResizeClusterReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17241,7 +17395,7 @@ func (x *ResizeClusterReply) String() string {
 func (*ResizeClusterReply) ProtoMessage() {}
 
 func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17254,7 +17408,7 @@ func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterReply.ProtoReflect.Descriptor instead.
 func (*ResizeClusterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *ResizeClusterReply) GetShardCount() uint32 {
@@ -17291,7 +17445,7 @@ type SetZonesRequest struct {
 
 func (x *SetZonesRequest) Reset() {
 	*x = SetZonesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17303,7 +17457,7 @@ func (x *SetZonesRequest) String() string {
 func (*SetZonesRequest) ProtoMessage() {}
 
 func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17316,7 +17470,7 @@ func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesRequest.ProtoReflect.Descriptor instead.
 func (*SetZonesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *SetZonesRequest) GetZones() []*NodeZone {
@@ -17346,7 +17500,7 @@ type SetZonesReply struct {
 
 func (x *SetZonesReply) Reset() {
 	*x = SetZonesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17358,7 +17512,7 @@ func (x *SetZonesReply) String() string {
 func (*SetZonesReply) ProtoMessage() {}
 
 func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17371,7 +17525,7 @@ func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesReply.ProtoReflect.Descriptor instead.
 func (*SetZonesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *SetZonesReply) GetSteps() []*PlanStep {
@@ -17400,7 +17554,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17412,7 +17566,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17425,7 +17579,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *FinishUpgradeRequest) GetDryRun() bool {
@@ -17446,7 +17600,7 @@ type FinishUpgradeReply struct {
 
 func (x *FinishUpgradeReply) Reset() {
 	*x = FinishUpgradeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17458,7 +17612,7 @@ func (x *FinishUpgradeReply) String() string {
 func (*FinishUpgradeReply) ProtoMessage() {}
 
 func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17471,7 +17625,7 @@ func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeReply.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *FinishUpgradeReply) GetFeatures() []string {
@@ -17494,7 +17648,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17506,7 +17660,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17519,7 +17673,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -17547,7 +17701,7 @@ type DrainNodeReply struct {
 
 func (x *DrainNodeReply) Reset() {
 	*x = DrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17559,7 +17713,7 @@ func (x *DrainNodeReply) String() string {
 func (*DrainNodeReply) ProtoMessage() {}
 
 func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17572,7 +17726,7 @@ func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeReply.ProtoReflect.Descriptor instead.
 func (*DrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *DrainNodeReply) GetSteps() []*PlanStep {
@@ -17593,7 +17747,7 @@ type UndrainNodeRequest struct {
 
 func (x *UndrainNodeRequest) Reset() {
 	*x = UndrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17605,7 +17759,7 @@ func (x *UndrainNodeRequest) String() string {
 func (*UndrainNodeRequest) ProtoMessage() {}
 
 func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17618,7 +17772,7 @@ func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*UndrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *UndrainNodeRequest) GetNode() string {
@@ -17637,7 +17791,7 @@ type UndrainNodeReply struct {
 
 func (x *UndrainNodeReply) Reset() {
 	*x = UndrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17649,7 +17803,7 @@ func (x *UndrainNodeReply) String() string {
 func (*UndrainNodeReply) ProtoMessage() {}
 
 func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17662,7 +17816,7 @@ func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeReply.ProtoReflect.Descriptor instead.
 func (*UndrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
 }
 
 // Lists node operations.
@@ -17678,7 +17832,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17690,7 +17844,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17703,7 +17857,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *ListOperationsRequest) GetBefore() uint64 {
@@ -17731,7 +17885,7 @@ type ListOperationsReply struct {
 
 func (x *ListOperationsReply) Reset() {
 	*x = ListOperationsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17743,7 +17897,7 @@ func (x *ListOperationsReply) String() string {
 func (*ListOperationsReply) ProtoMessage() {}
 
 func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17756,7 +17910,7 @@ func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsReply.ProtoReflect.Descriptor instead.
 func (*ListOperationsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *ListOperationsReply) GetOperations() []*Operation {
@@ -17777,7 +17931,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17789,7 +17943,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17802,7 +17956,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *GetOperationRequest) GetOperation() uint64 {
@@ -17823,7 +17977,7 @@ type GetOperationReply struct {
 
 func (x *GetOperationReply) Reset() {
 	*x = GetOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17835,7 +17989,7 @@ func (x *GetOperationReply) String() string {
 func (*GetOperationReply) ProtoMessage() {}
 
 func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17848,7 +18002,7 @@ func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationReply.ProtoReflect.Descriptor instead.
 func (*GetOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
 }
 
 func (x *GetOperationReply) GetOperation() *Operation {
@@ -17871,7 +18025,7 @@ type CancelOperationRequest struct {
 
 func (x *CancelOperationRequest) Reset() {
 	*x = CancelOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17883,7 +18037,7 @@ func (x *CancelOperationRequest) String() string {
 func (*CancelOperationRequest) ProtoMessage() {}
 
 func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17896,7 +18050,7 @@ func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
 }
 
 func (x *CancelOperationRequest) GetOperation() uint64 {
@@ -17926,7 +18080,7 @@ type CancelOperationReply struct {
 
 func (x *CancelOperationReply) Reset() {
 	*x = CancelOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17938,7 +18092,7 @@ func (x *CancelOperationReply) String() string {
 func (*CancelOperationReply) ProtoMessage() {}
 
 func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17951,7 +18105,7 @@ func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationReply.ProtoReflect.Descriptor instead.
 func (*CancelOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
 }
 
 func (x *CancelOperationReply) GetSteps() []*PlanStep {
@@ -17978,7 +18132,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17990,7 +18144,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18003,7 +18157,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
 }
 
 // The cluster's CA.
@@ -18017,7 +18171,7 @@ type GetAuthorityReply struct {
 
 func (x *GetAuthorityReply) Reset() {
 	*x = GetAuthorityReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18029,7 +18183,7 @@ func (x *GetAuthorityReply) String() string {
 func (*GetAuthorityReply) ProtoMessage() {}
 
 func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18042,7 +18196,7 @@ func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityReply.ProtoReflect.Descriptor instead.
 func (*GetAuthorityReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
 }
 
 func (x *GetAuthorityReply) GetAuthority() string {
@@ -18081,7 +18235,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18093,7 +18247,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18106,7 +18260,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -18199,7 +18353,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18211,7 +18365,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18224,7 +18378,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
 }
 
 func (x *JoinReply) GetCertificate() string {
@@ -18303,7 +18457,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18315,7 +18469,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18328,7 +18482,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
 }
 
 func (x *Setting) GetName() string {
@@ -18361,7 +18515,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18373,7 +18527,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18386,7 +18540,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
 }
 
 func (x *Grant) GetPermission() string {
@@ -18425,7 +18579,7 @@ type UserKey struct {
 
 func (x *UserKey) Reset() {
 	*x = UserKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18437,7 +18591,7 @@ func (x *UserKey) String() string {
 func (*UserKey) ProtoMessage() {}
 
 func (x *UserKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18450,7 +18604,7 @@ func (x *UserKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserKey.ProtoReflect.Descriptor instead.
 func (*UserKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
 }
 
 func (x *UserKey) GetKeyId() string {
@@ -18495,7 +18649,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18507,7 +18661,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18520,7 +18674,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
 }
 
 func (x *User) GetName() string {
@@ -18576,7 +18730,7 @@ type UserReply struct {
 
 func (x *UserReply) Reset() {
 	*x = UserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18588,7 +18742,7 @@ func (x *UserReply) String() string {
 func (*UserReply) ProtoMessage() {}
 
 func (x *UserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18601,7 +18755,7 @@ func (x *UserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserReply.ProtoReflect.Descriptor instead.
 func (*UserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
 }
 
 func (x *UserReply) GetUser() *User {
@@ -18632,7 +18786,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18644,7 +18798,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18657,7 +18811,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -18716,7 +18870,7 @@ type AddUserKeyRequest struct {
 
 func (x *AddUserKeyRequest) Reset() {
 	*x = AddUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18728,7 +18882,7 @@ func (x *AddUserKeyRequest) String() string {
 func (*AddUserKeyRequest) ProtoMessage() {}
 
 func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18741,7 +18895,7 @@ func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*AddUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
 }
 
 func (x *AddUserKeyRequest) GetName() string {
@@ -18792,7 +18946,7 @@ type DeleteUserKeyRequest struct {
 
 func (x *DeleteUserKeyRequest) Reset() {
 	*x = DeleteUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18804,7 +18958,7 @@ func (x *DeleteUserKeyRequest) String() string {
 func (*DeleteUserKeyRequest) ProtoMessage() {}
 
 func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18817,7 +18971,7 @@ func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
 }
 
 func (x *DeleteUserKeyRequest) GetName() string {
@@ -18845,7 +18999,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18857,7 +19011,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18870,7 +19024,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -18889,7 +19043,7 @@ type DeleteUserReply struct {
 
 func (x *DeleteUserReply) Reset() {
 	*x = DeleteUserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18901,7 +19055,7 @@ func (x *DeleteUserReply) String() string {
 func (*DeleteUserReply) ProtoMessage() {}
 
 func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18914,7 +19068,7 @@ func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserReply.ProtoReflect.Descriptor instead.
 func (*DeleteUserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
 }
 
 // Rejects every call of a principal, and stops its streams, webhooks and mirrors. A repeat succeeds.
@@ -18928,7 +19082,7 @@ type SuspendUserRequest struct {
 
 func (x *SuspendUserRequest) Reset() {
 	*x = SuspendUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18940,7 +19094,7 @@ func (x *SuspendUserRequest) String() string {
 func (*SuspendUserRequest) ProtoMessage() {}
 
 func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18953,7 +19107,7 @@ func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendUserRequest.ProtoReflect.Descriptor instead.
 func (*SuspendUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
 }
 
 func (x *SuspendUserRequest) GetName() string {
@@ -18974,7 +19128,7 @@ type ResumeUserRequest struct {
 
 func (x *ResumeUserRequest) Reset() {
 	*x = ResumeUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18986,7 +19140,7 @@ func (x *ResumeUserRequest) String() string {
 func (*ResumeUserRequest) ProtoMessage() {}
 
 func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18999,7 +19153,7 @@ func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeUserRequest.ProtoReflect.Descriptor instead.
 func (*ResumeUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
 }
 
 func (x *ResumeUserRequest) GetName() string {
@@ -19022,7 +19176,7 @@ type UpdateDefaultQuotasRequest struct {
 
 func (x *UpdateDefaultQuotasRequest) Reset() {
 	*x = UpdateDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19034,7 +19188,7 @@ func (x *UpdateDefaultQuotasRequest) String() string {
 func (*UpdateDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19047,7 +19201,7 @@ func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
 }
 
 func (x *UpdateDefaultQuotasRequest) GetKind() string {
@@ -19075,7 +19229,7 @@ type GetDefaultQuotasRequest struct {
 
 func (x *GetDefaultQuotasRequest) Reset() {
 	*x = GetDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19087,7 +19241,7 @@ func (x *GetDefaultQuotasRequest) String() string {
 func (*GetDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19100,7 +19254,7 @@ func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
 }
 
 func (x *GetDefaultQuotasRequest) GetKind() string {
@@ -19121,7 +19275,7 @@ type DefaultQuotasReply struct {
 
 func (x *DefaultQuotasReply) Reset() {
 	*x = DefaultQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19133,7 +19287,7 @@ func (x *DefaultQuotasReply) String() string {
 func (*DefaultQuotasReply) ProtoMessage() {}
 
 func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19146,7 +19300,7 @@ func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DefaultQuotasReply.ProtoReflect.Descriptor instead.
 func (*DefaultQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
 }
 
 func (x *DefaultQuotasReply) GetQuotas() *Quotas {
@@ -19167,7 +19321,7 @@ type GetUserRequest struct {
 
 func (x *GetUserRequest) Reset() {
 	*x = GetUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19179,7 +19333,7 @@ func (x *GetUserRequest) String() string {
 func (*GetUserRequest) ProtoMessage() {}
 
 func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19192,7 +19346,7 @@ func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserRequest.ProtoReflect.Descriptor instead.
 func (*GetUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
 }
 
 func (x *GetUserRequest) GetName() string {
@@ -19215,7 +19369,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19227,7 +19381,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19240,7 +19394,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
 }
 
 func (x *ListUsersRequest) GetAfter() string {
@@ -19268,7 +19422,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19280,7 +19434,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19293,7 +19447,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -19316,7 +19470,7 @@ type AddGrantsRequest struct {
 
 func (x *AddGrantsRequest) Reset() {
 	*x = AddGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19328,7 +19482,7 @@ func (x *AddGrantsRequest) String() string {
 func (*AddGrantsRequest) ProtoMessage() {}
 
 func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19341,7 +19495,7 @@ func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddGrantsRequest.ProtoReflect.Descriptor instead.
 func (*AddGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
 }
 
 func (x *AddGrantsRequest) GetName() string {
@@ -19371,7 +19525,7 @@ type RemoveGrantsRequest struct {
 
 func (x *RemoveGrantsRequest) Reset() {
 	*x = RemoveGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19383,7 +19537,7 @@ func (x *RemoveGrantsRequest) String() string {
 func (*RemoveGrantsRequest) ProtoMessage() {}
 
 func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19396,7 +19550,7 @@ func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveGrantsRequest.ProtoReflect.Descriptor instead.
 func (*RemoveGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
 }
 
 func (x *RemoveGrantsRequest) GetName() string {
@@ -19430,7 +19584,7 @@ type SetAuthModeRequest struct {
 
 func (x *SetAuthModeRequest) Reset() {
 	*x = SetAuthModeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19442,7 +19596,7 @@ func (x *SetAuthModeRequest) String() string {
 func (*SetAuthModeRequest) ProtoMessage() {}
 
 func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19455,7 +19609,7 @@ func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeRequest.ProtoReflect.Descriptor instead.
 func (*SetAuthModeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
 }
 
 func (x *SetAuthModeRequest) GetMode() AuthMode {
@@ -19495,7 +19649,7 @@ type SetAuthModeReply struct {
 
 func (x *SetAuthModeReply) Reset() {
 	*x = SetAuthModeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19507,7 +19661,7 @@ func (x *SetAuthModeReply) String() string {
 func (*SetAuthModeReply) ProtoMessage() {}
 
 func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19520,7 +19674,7 @@ func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeReply.ProtoReflect.Descriptor instead.
 func (*SetAuthModeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{254}
 }
 
 // Returns the authorization mode, and the caller's identity and grants.
@@ -19532,7 +19686,7 @@ type GetAuthStatusRequest struct {
 
 func (x *GetAuthStatusRequest) Reset() {
 	*x = GetAuthStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19544,7 +19698,7 @@ func (x *GetAuthStatusRequest) String() string {
 func (*GetAuthStatusRequest) ProtoMessage() {}
 
 func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19557,7 +19711,7 @@ func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{254}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{255}
 }
 
 // The mode and the caller.
@@ -19579,7 +19733,7 @@ type GetAuthStatusReply struct {
 
 func (x *GetAuthStatusReply) Reset() {
 	*x = GetAuthStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19591,7 +19745,7 @@ func (x *GetAuthStatusReply) String() string {
 func (*GetAuthStatusReply) ProtoMessage() {}
 
 func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19604,7 +19758,7 @@ func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusReply.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{255}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{256}
 }
 
 func (x *GetAuthStatusReply) GetMode() AuthMode {
@@ -19660,7 +19814,7 @@ type GetPermissionRequest struct {
 
 func (x *GetPermissionRequest) Reset() {
 	*x = GetPermissionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19672,7 +19826,7 @@ func (x *GetPermissionRequest) String() string {
 func (*GetPermissionRequest) ProtoMessage() {}
 
 func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19685,7 +19839,7 @@ func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{256}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{257}
 }
 
 func (x *GetPermissionRequest) GetPermission() string {
@@ -19729,7 +19883,7 @@ type GetPermissionReply struct {
 
 func (x *GetPermissionReply) Reset() {
 	*x = GetPermissionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19741,7 +19895,7 @@ func (x *GetPermissionReply) String() string {
 func (*GetPermissionReply) ProtoMessage() {}
 
 func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19754,7 +19908,7 @@ func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionReply.ProtoReflect.Descriptor instead.
 func (*GetPermissionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{257}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{258}
 }
 
 func (x *GetPermissionReply) GetGranted() bool {
@@ -19918,10 +20072,11 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05_tagsB\b\n" +
 	"\x06_whereB\x17\n" +
 	"\x15_dead_letters_kept_msB\x14\n" +
-	"\x12_max_rate_per_hour\"]\n" +
+	"\x12_max_rate_per_hour\"\x9c\x01\n" +
 	"\x11GroupTopicOptions\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x122\n" +
-	"\aoptions\x18\x02 \x01(\v2\x18.tallymq.v1.GroupOptionsR\aoptions\"\xa6\x02\n" +
+	"\aoptions\x18\x02 \x01(\v2\x18.tallymq.v1.GroupOptionsR\aoptions\x12=\n" +
+	"\rfilter_setter\x18\x03 \x01(\x0e2\x18.tallymq.v1.FilterSetterR\ffilterSetter\"\xa6\x02\n" +
 	"\n" +
 	"GroupQueue\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
@@ -20575,7 +20730,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12$\n" +
 	"\x0ebefore_time_ms\x18\x03 \x01(\x03R\fbeforeTimeMs\x12>\n" +
-	"\vcheckpoints\x18\x04 \x03(\v2\x1c.tallymq.v1.MirrorCheckpointR\vcheckpoints\"\xea\x02\n" +
+	"\vcheckpoints\x18\x04 \x03(\v2\x1c.tallymq.v1.MirrorCheckpointR\vcheckpoints\"\x9e\x03\n" +
 	"\n" +
 	"MirrorPage\x12.\n" +
 	"\x05topic\x18\x01 \x01(\v2\x18.tallymq.v1.MirrorSourceR\x05topic\x12>\n" +
@@ -20585,7 +20740,13 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x06missed\x18\x05 \x01(\x04R\x06missed\x12!\n" +
 	"\flag_messages\x18\x06 \x01(\x04R\vlagMessages\x12\x15\n" +
 	"\x06lag_ms\x18\a \x01(\x04R\x05lagMs\x12/\n" +
-	"\x14purged_until_time_ms\x18\b \x01(\x03R\x11purgedUntilTimeMs\"\xc2\x03\n" +
+	"\x14purged_until_time_ms\x18\b \x01(\x03R\x11purgedUntilTimeMs\x122\n" +
+	"\afilters\x18\t \x03(\v2\x18.tallymq.v1.MirrorFilterR\afilters\"g\n" +
+	"\fMirrorFilter\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
+	"\x04tags\x18\x02 \x01(\tR\x04tags\x12\x14\n" +
+	"\x05where\x18\x03 \x01(\tR\x05where\x12\x17\n" +
+	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\"\xc2\x03\n" +
 	"\aWebhook\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06checks\x18\x02 \x01(\bR\x06checks\x12\x14\n" +
@@ -20728,7 +20889,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fGetNodeReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12*\n" +
 	"\x04node\x18\x02 \x01(\v2\x16.tallymq.v1.NodeStatusR\x04node\x12.\n" +
-	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xe8\r\n" +
+	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\x95\x0e\n" +
 	"\n" +
 	"NodeReport\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x17\n" +
@@ -20773,7 +20934,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x11stalled_consumers\x18? \x03(\v2\x1c.tallymq.v1.StalledConsumersR\x10stalledConsumers\x12<\n" +
 	"\runread_topics\x18@ \x03(\v2\x17.tallymq.v1.UnreadTopicR\funreadTopics\x12Q\n" +
 	"\x14expiring_credentials\x18A \x03(\v2\x1e.tallymq.v1.ExpiringCredentialR\x13expiringCredentials\x12!\n" +
-	"\fmemory_alarm\x18F \x01(\bR\vmemoryAlarmB\x0e\n" +
+	"\fmemory_alarm\x18F \x01(\bR\vmemoryAlarm\x12+\n" +
+	"\x11unreceived_topics\x18K \x03(\tR\x10unreceivedTopicsB\x0e\n" +
 	"\f_state_bytesB\x0f\n" +
 	"\r_disk_full_ms\"Z\n" +
 	"\vUnreadTopic\x12\x14\n" +
@@ -21231,7 +21393,11 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"TopicState\x12\x1b\n" +
 	"\x17TOPIC_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11TOPIC_STATE_READY\x10\x01\x12\x18\n" +
-	"\x14TOPIC_STATE_DELETING\x10\x02*w\n" +
+	"\x14TOPIC_STATE_DELETING\x10\x02*a\n" +
+	"\fFilterSetter\x12\x19\n" +
+	"\x15FILTER_SETTER_UNKNOWN\x10\x00\x12\x1a\n" +
+	"\x16FILTER_SETTER_OPERATOR\x10\x01\x12\x1a\n" +
+	"\x16FILTER_SETTER_CONSUMER\x10\x02*w\n" +
 	"\aResetTo\x12\x18\n" +
 	"\x14RESET_TO_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11RESET_TO_EARLIEST\x10\x01\x12\x13\n" +
@@ -21464,656 +21630,660 @@ func file_tallymq_proto_admin_proto_rawDescGZIP() []byte {
 	return file_tallymq_proto_admin_proto_rawDescData
 }
 
-var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
-var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 258)
+var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
+var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 259)
 var file_tallymq_proto_admin_proto_goTypes = []any{
 	(TopicClass)(0),                       // 0: tallymq.v1.TopicClass
 	(TopicOrder)(0),                       // 1: tallymq.v1.TopicOrder
 	(TopicState)(0),                       // 2: tallymq.v1.TopicState
-	(ResetTo)(0),                          // 3: tallymq.v1.ResetTo
-	(MessageFate)(0),                      // 4: tallymq.v1.MessageFate
-	(MessageState)(0),                     // 5: tallymq.v1.MessageState
-	(DeliveryState)(0),                    // 6: tallymq.v1.DeliveryState
-	(Overtaken)(0),                        // 7: tallymq.v1.Overtaken
-	(UnfinishedState)(0),                  // 8: tallymq.v1.UnfinishedState
-	(TransactionState)(0),                 // 9: tallymq.v1.TransactionState
-	(TransactionEventKind)(0),             // 10: tallymq.v1.TransactionEventKind
-	(NodeStage)(0),                        // 11: tallymq.v1.NodeStage
-	(BackupPart)(0),                       // 12: tallymq.v1.BackupPart
-	(OperationKind)(0),                    // 13: tallymq.v1.OperationKind
-	(OperationStage)(0),                   // 14: tallymq.v1.OperationStage
-	(PlanStepKind)(0),                     // 15: tallymq.v1.PlanStepKind
-	(AuthMode)(0),                         // 16: tallymq.v1.AuthMode
-	(*TopicSettings)(nil),                 // 17: tallymq.v1.TopicSettings
-	(*Topic)(nil),                         // 18: tallymq.v1.Topic
-	(*Queue)(nil),                         // 19: tallymq.v1.Queue
-	(*CreateTopicRequest)(nil),            // 20: tallymq.v1.CreateTopicRequest
-	(*CreateTopicReply)(nil),              // 21: tallymq.v1.CreateTopicReply
-	(*UpdateTopicRequest)(nil),            // 22: tallymq.v1.UpdateTopicRequest
-	(*UpdateTopicReply)(nil),              // 23: tallymq.v1.UpdateTopicReply
-	(*DeleteTopicRequest)(nil),            // 24: tallymq.v1.DeleteTopicRequest
-	(*DeleteTopicReply)(nil),              // 25: tallymq.v1.DeleteTopicReply
-	(*ListTopicsRequest)(nil),             // 26: tallymq.v1.ListTopicsRequest
-	(*ListTopicsReply)(nil),               // 27: tallymq.v1.ListTopicsReply
-	(*GetTopicRequest)(nil),               // 28: tallymq.v1.GetTopicRequest
-	(*GetTopicReply)(nil),                 // 29: tallymq.v1.GetTopicReply
-	(*PurgeTopicRequest)(nil),             // 30: tallymq.v1.PurgeTopicRequest
-	(*PurgeTopicReply)(nil),               // 31: tallymq.v1.PurgeTopicReply
-	(*PurgeLoss)(nil),                     // 32: tallymq.v1.PurgeLoss
-	(*RetentionHolder)(nil),               // 33: tallymq.v1.RetentionHolder
-	(*GroupSettings)(nil),                 // 34: tallymq.v1.GroupSettings
-	(*Group)(nil),                         // 35: tallymq.v1.Group
-	(*GroupTopicSettings)(nil),            // 36: tallymq.v1.GroupTopicSettings
-	(*GroupOptions)(nil),                  // 37: tallymq.v1.GroupOptions
-	(*GroupTopicOptions)(nil),             // 38: tallymq.v1.GroupTopicOptions
-	(*GroupQueue)(nil),                    // 39: tallymq.v1.GroupQueue
-	(*PutGroupRequest)(nil),               // 40: tallymq.v1.PutGroupRequest
-	(*PutGroupReply)(nil),                 // 41: tallymq.v1.PutGroupReply
-	(*UpdateGroupRequest)(nil),            // 42: tallymq.v1.UpdateGroupRequest
-	(*UpdateGroupReply)(nil),              // 43: tallymq.v1.UpdateGroupReply
-	(*ResetGroupRequest)(nil),             // 44: tallymq.v1.ResetGroupRequest
-	(*ResetGroupReply)(nil),               // 45: tallymq.v1.ResetGroupReply
-	(*GroupReset)(nil),                    // 46: tallymq.v1.GroupReset
-	(*QueueReset)(nil),                    // 47: tallymq.v1.QueueReset
-	(*ListGroupsRequest)(nil),             // 48: tallymq.v1.ListGroupsRequest
-	(*ListGroupsReply)(nil),               // 49: tallymq.v1.ListGroupsReply
-	(*GetGroupRequest)(nil),               // 50: tallymq.v1.GetGroupRequest
-	(*GetGroupReply)(nil),                 // 51: tallymq.v1.GetGroupReply
-	(*DeleteGroupRequest)(nil),            // 52: tallymq.v1.DeleteGroupRequest
-	(*DeleteGroupReply)(nil),              // 53: tallymq.v1.DeleteGroupReply
-	(*LeaveTopicRequest)(nil),             // 54: tallymq.v1.LeaveTopicRequest
-	(*LeaveTopicReply)(nil),               // 55: tallymq.v1.LeaveTopicReply
-	(*ListDeadLettersRequest)(nil),        // 56: tallymq.v1.ListDeadLettersRequest
-	(*ListDeadLettersReply)(nil),          // 57: tallymq.v1.ListDeadLettersReply
-	(*DeleteDeadLettersRequest)(nil),      // 58: tallymq.v1.DeleteDeadLettersRequest
-	(*DeleteDeadLettersReply)(nil),        // 59: tallymq.v1.DeleteDeadLettersReply
-	(*BrowseDeadLettersRequest)(nil),      // 60: tallymq.v1.BrowseDeadLettersRequest
-	(*BrowseDeadLettersReply)(nil),        // 61: tallymq.v1.BrowseDeadLettersReply
-	(*RedriveDeadLettersRequest)(nil),     // 62: tallymq.v1.RedriveDeadLettersRequest
-	(*RedriveUnlessOvertakenRequest)(nil), // 63: tallymq.v1.RedriveUnlessOvertakenRequest
-	(*ScanGroupRequest)(nil),              // 64: tallymq.v1.ScanGroupRequest
-	(*ScanGroupReply)(nil),                // 65: tallymq.v1.ScanGroupReply
-	(*TraceTransactionsRequest)(nil),      // 66: tallymq.v1.TraceTransactionsRequest
-	(*TraceQueueRequest)(nil),             // 67: tallymq.v1.TraceQueueRequest
-	(*TraceReply)(nil),                    // 68: tallymq.v1.TraceReply
-	(*TracedMessage)(nil),                 // 69: tallymq.v1.TracedMessage
-	(*TracedDelivery)(nil),                // 70: tallymq.v1.TracedDelivery
-	(*ScannedMessage)(nil),                // 71: tallymq.v1.ScannedMessage
-	(*RedeliverMessagesRequest)(nil),      // 72: tallymq.v1.RedeliverMessagesRequest
-	(*RedeliverMessagesReply)(nil),        // 73: tallymq.v1.RedeliverMessagesReply
-	(*DiscardDeadLettersRequest)(nil),     // 74: tallymq.v1.DiscardDeadLettersRequest
-	(*HandledDeadLetters)(nil),            // 75: tallymq.v1.HandledDeadLetters
-	(*DeadLetter)(nil),                    // 76: tallymq.v1.DeadLetter
-	(*BrowseRequest)(nil),                 // 77: tallymq.v1.BrowseRequest
-	(*BrowseReply)(nil),                   // 78: tallymq.v1.BrowseReply
-	(*FindMessagesRequest)(nil),           // 79: tallymq.v1.FindMessagesRequest
-	(*FindMessagesReply)(nil),             // 80: tallymq.v1.FindMessagesReply
-	(*GetMessageRequest)(nil),             // 81: tallymq.v1.GetMessageRequest
-	(*GetMessageReply)(nil),               // 82: tallymq.v1.GetMessageReply
-	(*ListMqttSessionsRequest)(nil),       // 83: tallymq.v1.ListMqttSessionsRequest
-	(*ListMqttSessionsReply)(nil),         // 84: tallymq.v1.ListMqttSessionsReply
-	(*MqttSession)(nil),                   // 85: tallymq.v1.MqttSession
-	(*DeleteMqttSessionRequest)(nil),      // 86: tallymq.v1.DeleteMqttSessionRequest
-	(*DeleteMqttSessionReply)(nil),        // 87: tallymq.v1.DeleteMqttSessionReply
-	(*ListRetainedMessagesRequest)(nil),   // 88: tallymq.v1.ListRetainedMessagesRequest
-	(*ListRetainedMessagesReply)(nil),     // 89: tallymq.v1.ListRetainedMessagesReply
-	(*RetainedMessage)(nil),               // 90: tallymq.v1.RetainedMessage
-	(*DeleteRetainedMessageRequest)(nil),  // 91: tallymq.v1.DeleteRetainedMessageRequest
-	(*DeleteRetainedMessageReply)(nil),    // 92: tallymq.v1.DeleteRetainedMessageReply
-	(*ListUnfinishedMessagesRequest)(nil), // 93: tallymq.v1.ListUnfinishedMessagesRequest
-	(*ListUnfinishedMessagesReply)(nil),   // 94: tallymq.v1.ListUnfinishedMessagesReply
-	(*UnfinishedMessage)(nil),             // 95: tallymq.v1.UnfinishedMessage
-	(*RetryMessagesRequest)(nil),          // 96: tallymq.v1.RetryMessagesRequest
-	(*RetryMessagesReply)(nil),            // 97: tallymq.v1.RetryMessagesReply
-	(*ListDelayedMessagesRequest)(nil),    // 98: tallymq.v1.ListDelayedMessagesRequest
-	(*ListDelayedMessagesReply)(nil),      // 99: tallymq.v1.ListDelayedMessagesReply
-	(*DelayedMessage)(nil),                // 100: tallymq.v1.DelayedMessage
-	(*ListConnectionsRequest)(nil),        // 101: tallymq.v1.ListConnectionsRequest
-	(*ListConnectionsReply)(nil),          // 102: tallymq.v1.ListConnectionsReply
-	(*Connection)(nil),                    // 103: tallymq.v1.Connection
-	(*CloseConnectionsRequest)(nil),       // 104: tallymq.v1.CloseConnectionsRequest
-	(*CloseConnectionsReply)(nil),         // 105: tallymq.v1.CloseConnectionsReply
-	(*TopicSpace)(nil),                    // 106: tallymq.v1.TopicSpace
-	(*EraseDeletedRequest)(nil),           // 107: tallymq.v1.EraseDeletedRequest
-	(*EraseDeletedReply)(nil),             // 108: tallymq.v1.EraseDeletedReply
-	(*NodeErasure)(nil),                   // 109: tallymq.v1.NodeErasure
-	(*ListAuditRecordsRequest)(nil),       // 110: tallymq.v1.ListAuditRecordsRequest
-	(*ListAuditRecordsReply)(nil),         // 111: tallymq.v1.ListAuditRecordsReply
-	(*AuditRecord)(nil),                   // 112: tallymq.v1.AuditRecord
-	(*CancelMessageRequest)(nil),          // 113: tallymq.v1.CancelMessageRequest
-	(*CancelMessageReply)(nil),            // 114: tallymq.v1.CancelMessageReply
-	(*Transaction)(nil),                   // 115: tallymq.v1.Transaction
-	(*TransactionEvent)(nil),              // 116: tallymq.v1.TransactionEvent
-	(*ListTransactionsRequest)(nil),       // 117: tallymq.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),         // 118: tallymq.v1.ListTransactionsReply
-	(*GetTransactionRequest)(nil),         // 119: tallymq.v1.GetTransactionRequest
-	(*GetTransactionReply)(nil),           // 120: tallymq.v1.GetTransactionReply
-	(*CheckTransactionRequest)(nil),       // 121: tallymq.v1.CheckTransactionRequest
-	(*CheckTransactionReply)(nil),         // 122: tallymq.v1.CheckTransactionReply
-	(*DecideTransactionRequest)(nil),      // 123: tallymq.v1.DecideTransactionRequest
-	(*DecideTransactionReply)(nil),        // 124: tallymq.v1.DecideTransactionReply
-	(*Mirror)(nil),                        // 125: tallymq.v1.Mirror
-	(*MirroredTopic)(nil),                 // 126: tallymq.v1.MirroredTopic
-	(*CreateMirrorRequest)(nil),           // 127: tallymq.v1.CreateMirrorRequest
-	(*GetMirrorRequest)(nil),              // 128: tallymq.v1.GetMirrorRequest
-	(*MirrorReply)(nil),                   // 129: tallymq.v1.MirrorReply
-	(*ListMirrorsRequest)(nil),            // 130: tallymq.v1.ListMirrorsRequest
-	(*ListMirrorsReply)(nil),              // 131: tallymq.v1.ListMirrorsReply
-	(*DeleteMirrorRequest)(nil),           // 132: tallymq.v1.DeleteMirrorRequest
-	(*DeleteMirrorReply)(nil),             // 133: tallymq.v1.DeleteMirrorReply
-	(*GetMirrorSourceRequest)(nil),        // 134: tallymq.v1.GetMirrorSourceRequest
-	(*MirrorSource)(nil),                  // 135: tallymq.v1.MirrorSource
-	(*MirrorCheckpoint)(nil),              // 136: tallymq.v1.MirrorCheckpoint
-	(*BrowseForMirrorRequest)(nil),        // 137: tallymq.v1.BrowseForMirrorRequest
-	(*MirrorOrigin)(nil),                  // 138: tallymq.v1.MirrorOrigin
-	(*MirrorCopy)(nil),                    // 139: tallymq.v1.MirrorCopy
-	(*MirrorBatch)(nil),                   // 140: tallymq.v1.MirrorBatch
-	(*MirrorFinished)(nil),                // 141: tallymq.v1.MirrorFinished
-	(*MirrorPage)(nil),                    // 142: tallymq.v1.MirrorPage
-	(*Webhook)(nil),                       // 143: tallymq.v1.Webhook
-	(*CreateWebhookRequest)(nil),          // 144: tallymq.v1.CreateWebhookRequest
-	(*UpdateWebhookRequest)(nil),          // 145: tallymq.v1.UpdateWebhookRequest
-	(*GetWebhookRequest)(nil),             // 146: tallymq.v1.GetWebhookRequest
-	(*WebhookReply)(nil),                  // 147: tallymq.v1.WebhookReply
-	(*DeleteWebhookRequest)(nil),          // 148: tallymq.v1.DeleteWebhookRequest
-	(*DeleteWebhookReply)(nil),            // 149: tallymq.v1.DeleteWebhookReply
-	(*ListWebhooksRequest)(nil),           // 150: tallymq.v1.ListWebhooksRequest
-	(*ListWebhooksReply)(nil),             // 151: tallymq.v1.ListWebhooksReply
-	(*Quotas)(nil),                        // 152: tallymq.v1.Quotas
-	(*Account)(nil),                       // 153: tallymq.v1.Account
-	(*CreateTenantRequest)(nil),           // 154: tallymq.v1.CreateTenantRequest
-	(*CreateTenantReply)(nil),             // 155: tallymq.v1.CreateTenantReply
-	(*UpdateTenantRequest)(nil),           // 156: tallymq.v1.UpdateTenantRequest
-	(*UpdateTenantReply)(nil),             // 157: tallymq.v1.UpdateTenantReply
-	(*DeleteTenantRequest)(nil),           // 158: tallymq.v1.DeleteTenantRequest
-	(*DeleteTenantReply)(nil),             // 159: tallymq.v1.DeleteTenantReply
-	(*ListTenantsRequest)(nil),            // 160: tallymq.v1.ListTenantsRequest
-	(*ListTenantsReply)(nil),              // 161: tallymq.v1.ListTenantsReply
-	(*GetTenantRequest)(nil),              // 162: tallymq.v1.GetTenantRequest
-	(*GetTenantReply)(nil),                // 163: tallymq.v1.GetTenantReply
-	(*UpdateUserQuotasRequest)(nil),       // 164: tallymq.v1.UpdateUserQuotasRequest
-	(*UpdateUserQuotasReply)(nil),         // 165: tallymq.v1.UpdateUserQuotasReply
-	(*GetUserQuotasRequest)(nil),          // 166: tallymq.v1.GetUserQuotasRequest
-	(*GetUserQuotasReply)(nil),            // 167: tallymq.v1.GetUserQuotasReply
-	(*GetClusterStatusRequest)(nil),       // 168: tallymq.v1.GetClusterStatusRequest
-	(*GetClusterStatusReply)(nil),         // 169: tallymq.v1.GetClusterStatusReply
-	(*NodeStatus)(nil),                    // 170: tallymq.v1.NodeStatus
-	(*ShardStatus)(nil),                   // 171: tallymq.v1.ShardStatus
-	(*ListNodesRequest)(nil),              // 172: tallymq.v1.ListNodesRequest
-	(*ListNodesReply)(nil),                // 173: tallymq.v1.ListNodesReply
-	(*GetNodeRequest)(nil),                // 174: tallymq.v1.GetNodeRequest
-	(*GetNodeReply)(nil),                  // 175: tallymq.v1.GetNodeReply
-	(*NodeReport)(nil),                    // 176: tallymq.v1.NodeReport
-	(*UnreadTopic)(nil),                   // 177: tallymq.v1.UnreadTopic
-	(*ExpiringCredential)(nil),            // 178: tallymq.v1.ExpiringCredential
-	(*UpgradeStatus)(nil),                 // 179: tallymq.v1.UpgradeStatus
-	(*NodeLoad)(nil),                      // 180: tallymq.v1.NodeLoad
-	(*BusyTopic)(nil),                     // 181: tallymq.v1.BusyTopic
-	(*NodeSetup)(nil),                     // 182: tallymq.v1.NodeSetup
-	(*NodeZone)(nil),                      // 183: tallymq.v1.NodeZone
-	(*DiskStatus)(nil),                    // 184: tallymq.v1.DiskStatus
-	(*StalledReplica)(nil),                // 185: tallymq.v1.StalledReplica
-	(*BlockedKey)(nil),                    // 186: tallymq.v1.BlockedKey
-	(*StalledConsumers)(nil),              // 187: tallymq.v1.StalledConsumers
-	(*StalledGroup)(nil),                  // 188: tallymq.v1.StalledGroup
-	(*UnprotectedGroup)(nil),              // 189: tallymq.v1.UnprotectedGroup
-	(*GetHistoryRequest)(nil),             // 190: tallymq.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),               // 191: tallymq.v1.GetHistoryReply
-	(*HistorySample)(nil),                 // 192: tallymq.v1.HistorySample
-	(*GetFlowsRequest)(nil),               // 193: tallymq.v1.GetFlowsRequest
-	(*GetFlowsReply)(nil),                 // 194: tallymq.v1.GetFlowsReply
-	(*ProducerFlow)(nil),                  // 195: tallymq.v1.ProducerFlow
-	(*ConsumerFlow)(nil),                  // 196: tallymq.v1.ConsumerFlow
-	(*GatewayStatus)(nil),                 // 197: tallymq.v1.GatewayStatus
-	(*GroupLag)(nil),                      // 198: tallymq.v1.GroupLag
-	(*DeadLetterCounts)(nil),              // 199: tallymq.v1.DeadLetterCounts
-	(*DeadLetterCount)(nil),               // 200: tallymq.v1.DeadLetterCount
-	(*CertificateStatus)(nil),             // 201: tallymq.v1.CertificateStatus
-	(*ListShardsRequest)(nil),             // 202: tallymq.v1.ListShardsRequest
-	(*ListShardsReply)(nil),               // 203: tallymq.v1.ListShardsReply
-	(*BeginBackupRequest)(nil),            // 204: tallymq.v1.BeginBackupRequest
-	(*BeginBackupReply)(nil),              // 205: tallymq.v1.BeginBackupReply
-	(*BackupShard)(nil),                   // 206: tallymq.v1.BackupShard
-	(*ConfirmBackupRequest)(nil),          // 207: tallymq.v1.ConfirmBackupRequest
-	(*ConfirmBackupReply)(nil),            // 208: tallymq.v1.ConfirmBackupReply
-	(*GetBackupPageRequest)(nil),          // 209: tallymq.v1.GetBackupPageRequest
-	(*GetBackupPageReply)(nil),            // 210: tallymq.v1.GetBackupPageReply
-	(*EndBackupRequest)(nil),              // 211: tallymq.v1.EndBackupRequest
-	(*EndBackupReply)(nil),                // 212: tallymq.v1.EndBackupReply
-	(*GetShardRequest)(nil),               // 213: tallymq.v1.GetShardRequest
-	(*GetShardReply)(nil),                 // 214: tallymq.v1.GetShardReply
-	(*ShardReport)(nil),                   // 215: tallymq.v1.ShardReport
-	(*PeerCopy)(nil),                      // 216: tallymq.v1.PeerCopy
-	(*Operation)(nil),                     // 217: tallymq.v1.Operation
-	(*PlanStep)(nil),                      // 218: tallymq.v1.PlanStep
-	(*AddNodeRequest)(nil),                // 219: tallymq.v1.AddNodeRequest
-	(*AddNodeReply)(nil),                  // 220: tallymq.v1.AddNodeReply
-	(*RemoveNodeRequest)(nil),             // 221: tallymq.v1.RemoveNodeRequest
-	(*RemoveNodeReply)(nil),               // 222: tallymq.v1.RemoveNodeReply
-	(*ReplaceNodeRequest)(nil),            // 223: tallymq.v1.ReplaceNodeRequest
-	(*ReplaceNodeReply)(nil),              // 224: tallymq.v1.ReplaceNodeReply
-	(*TransferShardRequest)(nil),          // 225: tallymq.v1.TransferShardRequest
-	(*TransferShardReply)(nil),            // 226: tallymq.v1.TransferShardReply
-	(*SyncShardTimeRequest)(nil),          // 227: tallymq.v1.SyncShardTimeRequest
-	(*SyncShardTimeReply)(nil),            // 228: tallymq.v1.SyncShardTimeReply
-	(*ResizeClusterRequest)(nil),          // 229: tallymq.v1.ResizeClusterRequest
-	(*ResizeClusterReply)(nil),            // 230: tallymq.v1.ResizeClusterReply
-	(*SetZonesRequest)(nil),               // 231: tallymq.v1.SetZonesRequest
-	(*SetZonesReply)(nil),                 // 232: tallymq.v1.SetZonesReply
-	(*FinishUpgradeRequest)(nil),          // 233: tallymq.v1.FinishUpgradeRequest
-	(*FinishUpgradeReply)(nil),            // 234: tallymq.v1.FinishUpgradeReply
-	(*DrainNodeRequest)(nil),              // 235: tallymq.v1.DrainNodeRequest
-	(*DrainNodeReply)(nil),                // 236: tallymq.v1.DrainNodeReply
-	(*UndrainNodeRequest)(nil),            // 237: tallymq.v1.UndrainNodeRequest
-	(*UndrainNodeReply)(nil),              // 238: tallymq.v1.UndrainNodeReply
-	(*ListOperationsRequest)(nil),         // 239: tallymq.v1.ListOperationsRequest
-	(*ListOperationsReply)(nil),           // 240: tallymq.v1.ListOperationsReply
-	(*GetOperationRequest)(nil),           // 241: tallymq.v1.GetOperationRequest
-	(*GetOperationReply)(nil),             // 242: tallymq.v1.GetOperationReply
-	(*CancelOperationRequest)(nil),        // 243: tallymq.v1.CancelOperationRequest
-	(*CancelOperationReply)(nil),          // 244: tallymq.v1.CancelOperationReply
-	(*GetAuthorityRequest)(nil),           // 245: tallymq.v1.GetAuthorityRequest
-	(*GetAuthorityReply)(nil),             // 246: tallymq.v1.GetAuthorityReply
-	(*JoinRequest)(nil),                   // 247: tallymq.v1.JoinRequest
-	(*JoinReply)(nil),                     // 248: tallymq.v1.JoinReply
-	(*Setting)(nil),                       // 249: tallymq.v1.Setting
-	(*Grant)(nil),                         // 250: tallymq.v1.Grant
-	(*UserKey)(nil),                       // 251: tallymq.v1.UserKey
-	(*User)(nil),                          // 252: tallymq.v1.User
-	(*UserReply)(nil),                     // 253: tallymq.v1.UserReply
-	(*CreateUserRequest)(nil),             // 254: tallymq.v1.CreateUserRequest
-	(*AddUserKeyRequest)(nil),             // 255: tallymq.v1.AddUserKeyRequest
-	(*DeleteUserKeyRequest)(nil),          // 256: tallymq.v1.DeleteUserKeyRequest
-	(*DeleteUserRequest)(nil),             // 257: tallymq.v1.DeleteUserRequest
-	(*DeleteUserReply)(nil),               // 258: tallymq.v1.DeleteUserReply
-	(*SuspendUserRequest)(nil),            // 259: tallymq.v1.SuspendUserRequest
-	(*ResumeUserRequest)(nil),             // 260: tallymq.v1.ResumeUserRequest
-	(*UpdateDefaultQuotasRequest)(nil),    // 261: tallymq.v1.UpdateDefaultQuotasRequest
-	(*GetDefaultQuotasRequest)(nil),       // 262: tallymq.v1.GetDefaultQuotasRequest
-	(*DefaultQuotasReply)(nil),            // 263: tallymq.v1.DefaultQuotasReply
-	(*GetUserRequest)(nil),                // 264: tallymq.v1.GetUserRequest
-	(*ListUsersRequest)(nil),              // 265: tallymq.v1.ListUsersRequest
-	(*ListUsersReply)(nil),                // 266: tallymq.v1.ListUsersReply
-	(*AddGrantsRequest)(nil),              // 267: tallymq.v1.AddGrantsRequest
-	(*RemoveGrantsRequest)(nil),           // 268: tallymq.v1.RemoveGrantsRequest
-	(*SetAuthModeRequest)(nil),            // 269: tallymq.v1.SetAuthModeRequest
-	(*SetAuthModeReply)(nil),              // 270: tallymq.v1.SetAuthModeReply
-	(*GetAuthStatusRequest)(nil),          // 271: tallymq.v1.GetAuthStatusRequest
-	(*GetAuthStatusReply)(nil),            // 272: tallymq.v1.GetAuthStatusReply
-	(*GetPermissionRequest)(nil),          // 273: tallymq.v1.GetPermissionRequest
-	(*GetPermissionReply)(nil),            // 274: tallymq.v1.GetPermissionReply
-	(*HandlerConflict)(nil),               // 275: tallymq.v1.HandlerConflict
-	(*Record)(nil),                        // 276: tallymq.v1.Record
-	(*Delivery)(nil),                      // 277: tallymq.v1.Delivery
-	(*Handle)(nil),                        // 278: tallymq.v1.Handle
+	(FilterSetter)(0),                     // 3: tallymq.v1.FilterSetter
+	(ResetTo)(0),                          // 4: tallymq.v1.ResetTo
+	(MessageFate)(0),                      // 5: tallymq.v1.MessageFate
+	(MessageState)(0),                     // 6: tallymq.v1.MessageState
+	(DeliveryState)(0),                    // 7: tallymq.v1.DeliveryState
+	(Overtaken)(0),                        // 8: tallymq.v1.Overtaken
+	(UnfinishedState)(0),                  // 9: tallymq.v1.UnfinishedState
+	(TransactionState)(0),                 // 10: tallymq.v1.TransactionState
+	(TransactionEventKind)(0),             // 11: tallymq.v1.TransactionEventKind
+	(NodeStage)(0),                        // 12: tallymq.v1.NodeStage
+	(BackupPart)(0),                       // 13: tallymq.v1.BackupPart
+	(OperationKind)(0),                    // 14: tallymq.v1.OperationKind
+	(OperationStage)(0),                   // 15: tallymq.v1.OperationStage
+	(PlanStepKind)(0),                     // 16: tallymq.v1.PlanStepKind
+	(AuthMode)(0),                         // 17: tallymq.v1.AuthMode
+	(*TopicSettings)(nil),                 // 18: tallymq.v1.TopicSettings
+	(*Topic)(nil),                         // 19: tallymq.v1.Topic
+	(*Queue)(nil),                         // 20: tallymq.v1.Queue
+	(*CreateTopicRequest)(nil),            // 21: tallymq.v1.CreateTopicRequest
+	(*CreateTopicReply)(nil),              // 22: tallymq.v1.CreateTopicReply
+	(*UpdateTopicRequest)(nil),            // 23: tallymq.v1.UpdateTopicRequest
+	(*UpdateTopicReply)(nil),              // 24: tallymq.v1.UpdateTopicReply
+	(*DeleteTopicRequest)(nil),            // 25: tallymq.v1.DeleteTopicRequest
+	(*DeleteTopicReply)(nil),              // 26: tallymq.v1.DeleteTopicReply
+	(*ListTopicsRequest)(nil),             // 27: tallymq.v1.ListTopicsRequest
+	(*ListTopicsReply)(nil),               // 28: tallymq.v1.ListTopicsReply
+	(*GetTopicRequest)(nil),               // 29: tallymq.v1.GetTopicRequest
+	(*GetTopicReply)(nil),                 // 30: tallymq.v1.GetTopicReply
+	(*PurgeTopicRequest)(nil),             // 31: tallymq.v1.PurgeTopicRequest
+	(*PurgeTopicReply)(nil),               // 32: tallymq.v1.PurgeTopicReply
+	(*PurgeLoss)(nil),                     // 33: tallymq.v1.PurgeLoss
+	(*RetentionHolder)(nil),               // 34: tallymq.v1.RetentionHolder
+	(*GroupSettings)(nil),                 // 35: tallymq.v1.GroupSettings
+	(*Group)(nil),                         // 36: tallymq.v1.Group
+	(*GroupTopicSettings)(nil),            // 37: tallymq.v1.GroupTopicSettings
+	(*GroupOptions)(nil),                  // 38: tallymq.v1.GroupOptions
+	(*GroupTopicOptions)(nil),             // 39: tallymq.v1.GroupTopicOptions
+	(*GroupQueue)(nil),                    // 40: tallymq.v1.GroupQueue
+	(*PutGroupRequest)(nil),               // 41: tallymq.v1.PutGroupRequest
+	(*PutGroupReply)(nil),                 // 42: tallymq.v1.PutGroupReply
+	(*UpdateGroupRequest)(nil),            // 43: tallymq.v1.UpdateGroupRequest
+	(*UpdateGroupReply)(nil),              // 44: tallymq.v1.UpdateGroupReply
+	(*ResetGroupRequest)(nil),             // 45: tallymq.v1.ResetGroupRequest
+	(*ResetGroupReply)(nil),               // 46: tallymq.v1.ResetGroupReply
+	(*GroupReset)(nil),                    // 47: tallymq.v1.GroupReset
+	(*QueueReset)(nil),                    // 48: tallymq.v1.QueueReset
+	(*ListGroupsRequest)(nil),             // 49: tallymq.v1.ListGroupsRequest
+	(*ListGroupsReply)(nil),               // 50: tallymq.v1.ListGroupsReply
+	(*GetGroupRequest)(nil),               // 51: tallymq.v1.GetGroupRequest
+	(*GetGroupReply)(nil),                 // 52: tallymq.v1.GetGroupReply
+	(*DeleteGroupRequest)(nil),            // 53: tallymq.v1.DeleteGroupRequest
+	(*DeleteGroupReply)(nil),              // 54: tallymq.v1.DeleteGroupReply
+	(*LeaveTopicRequest)(nil),             // 55: tallymq.v1.LeaveTopicRequest
+	(*LeaveTopicReply)(nil),               // 56: tallymq.v1.LeaveTopicReply
+	(*ListDeadLettersRequest)(nil),        // 57: tallymq.v1.ListDeadLettersRequest
+	(*ListDeadLettersReply)(nil),          // 58: tallymq.v1.ListDeadLettersReply
+	(*DeleteDeadLettersRequest)(nil),      // 59: tallymq.v1.DeleteDeadLettersRequest
+	(*DeleteDeadLettersReply)(nil),        // 60: tallymq.v1.DeleteDeadLettersReply
+	(*BrowseDeadLettersRequest)(nil),      // 61: tallymq.v1.BrowseDeadLettersRequest
+	(*BrowseDeadLettersReply)(nil),        // 62: tallymq.v1.BrowseDeadLettersReply
+	(*RedriveDeadLettersRequest)(nil),     // 63: tallymq.v1.RedriveDeadLettersRequest
+	(*RedriveUnlessOvertakenRequest)(nil), // 64: tallymq.v1.RedriveUnlessOvertakenRequest
+	(*ScanGroupRequest)(nil),              // 65: tallymq.v1.ScanGroupRequest
+	(*ScanGroupReply)(nil),                // 66: tallymq.v1.ScanGroupReply
+	(*TraceTransactionsRequest)(nil),      // 67: tallymq.v1.TraceTransactionsRequest
+	(*TraceQueueRequest)(nil),             // 68: tallymq.v1.TraceQueueRequest
+	(*TraceReply)(nil),                    // 69: tallymq.v1.TraceReply
+	(*TracedMessage)(nil),                 // 70: tallymq.v1.TracedMessage
+	(*TracedDelivery)(nil),                // 71: tallymq.v1.TracedDelivery
+	(*ScannedMessage)(nil),                // 72: tallymq.v1.ScannedMessage
+	(*RedeliverMessagesRequest)(nil),      // 73: tallymq.v1.RedeliverMessagesRequest
+	(*RedeliverMessagesReply)(nil),        // 74: tallymq.v1.RedeliverMessagesReply
+	(*DiscardDeadLettersRequest)(nil),     // 75: tallymq.v1.DiscardDeadLettersRequest
+	(*HandledDeadLetters)(nil),            // 76: tallymq.v1.HandledDeadLetters
+	(*DeadLetter)(nil),                    // 77: tallymq.v1.DeadLetter
+	(*BrowseRequest)(nil),                 // 78: tallymq.v1.BrowseRequest
+	(*BrowseReply)(nil),                   // 79: tallymq.v1.BrowseReply
+	(*FindMessagesRequest)(nil),           // 80: tallymq.v1.FindMessagesRequest
+	(*FindMessagesReply)(nil),             // 81: tallymq.v1.FindMessagesReply
+	(*GetMessageRequest)(nil),             // 82: tallymq.v1.GetMessageRequest
+	(*GetMessageReply)(nil),               // 83: tallymq.v1.GetMessageReply
+	(*ListMqttSessionsRequest)(nil),       // 84: tallymq.v1.ListMqttSessionsRequest
+	(*ListMqttSessionsReply)(nil),         // 85: tallymq.v1.ListMqttSessionsReply
+	(*MqttSession)(nil),                   // 86: tallymq.v1.MqttSession
+	(*DeleteMqttSessionRequest)(nil),      // 87: tallymq.v1.DeleteMqttSessionRequest
+	(*DeleteMqttSessionReply)(nil),        // 88: tallymq.v1.DeleteMqttSessionReply
+	(*ListRetainedMessagesRequest)(nil),   // 89: tallymq.v1.ListRetainedMessagesRequest
+	(*ListRetainedMessagesReply)(nil),     // 90: tallymq.v1.ListRetainedMessagesReply
+	(*RetainedMessage)(nil),               // 91: tallymq.v1.RetainedMessage
+	(*DeleteRetainedMessageRequest)(nil),  // 92: tallymq.v1.DeleteRetainedMessageRequest
+	(*DeleteRetainedMessageReply)(nil),    // 93: tallymq.v1.DeleteRetainedMessageReply
+	(*ListUnfinishedMessagesRequest)(nil), // 94: tallymq.v1.ListUnfinishedMessagesRequest
+	(*ListUnfinishedMessagesReply)(nil),   // 95: tallymq.v1.ListUnfinishedMessagesReply
+	(*UnfinishedMessage)(nil),             // 96: tallymq.v1.UnfinishedMessage
+	(*RetryMessagesRequest)(nil),          // 97: tallymq.v1.RetryMessagesRequest
+	(*RetryMessagesReply)(nil),            // 98: tallymq.v1.RetryMessagesReply
+	(*ListDelayedMessagesRequest)(nil),    // 99: tallymq.v1.ListDelayedMessagesRequest
+	(*ListDelayedMessagesReply)(nil),      // 100: tallymq.v1.ListDelayedMessagesReply
+	(*DelayedMessage)(nil),                // 101: tallymq.v1.DelayedMessage
+	(*ListConnectionsRequest)(nil),        // 102: tallymq.v1.ListConnectionsRequest
+	(*ListConnectionsReply)(nil),          // 103: tallymq.v1.ListConnectionsReply
+	(*Connection)(nil),                    // 104: tallymq.v1.Connection
+	(*CloseConnectionsRequest)(nil),       // 105: tallymq.v1.CloseConnectionsRequest
+	(*CloseConnectionsReply)(nil),         // 106: tallymq.v1.CloseConnectionsReply
+	(*TopicSpace)(nil),                    // 107: tallymq.v1.TopicSpace
+	(*EraseDeletedRequest)(nil),           // 108: tallymq.v1.EraseDeletedRequest
+	(*EraseDeletedReply)(nil),             // 109: tallymq.v1.EraseDeletedReply
+	(*NodeErasure)(nil),                   // 110: tallymq.v1.NodeErasure
+	(*ListAuditRecordsRequest)(nil),       // 111: tallymq.v1.ListAuditRecordsRequest
+	(*ListAuditRecordsReply)(nil),         // 112: tallymq.v1.ListAuditRecordsReply
+	(*AuditRecord)(nil),                   // 113: tallymq.v1.AuditRecord
+	(*CancelMessageRequest)(nil),          // 114: tallymq.v1.CancelMessageRequest
+	(*CancelMessageReply)(nil),            // 115: tallymq.v1.CancelMessageReply
+	(*Transaction)(nil),                   // 116: tallymq.v1.Transaction
+	(*TransactionEvent)(nil),              // 117: tallymq.v1.TransactionEvent
+	(*ListTransactionsRequest)(nil),       // 118: tallymq.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),         // 119: tallymq.v1.ListTransactionsReply
+	(*GetTransactionRequest)(nil),         // 120: tallymq.v1.GetTransactionRequest
+	(*GetTransactionReply)(nil),           // 121: tallymq.v1.GetTransactionReply
+	(*CheckTransactionRequest)(nil),       // 122: tallymq.v1.CheckTransactionRequest
+	(*CheckTransactionReply)(nil),         // 123: tallymq.v1.CheckTransactionReply
+	(*DecideTransactionRequest)(nil),      // 124: tallymq.v1.DecideTransactionRequest
+	(*DecideTransactionReply)(nil),        // 125: tallymq.v1.DecideTransactionReply
+	(*Mirror)(nil),                        // 126: tallymq.v1.Mirror
+	(*MirroredTopic)(nil),                 // 127: tallymq.v1.MirroredTopic
+	(*CreateMirrorRequest)(nil),           // 128: tallymq.v1.CreateMirrorRequest
+	(*GetMirrorRequest)(nil),              // 129: tallymq.v1.GetMirrorRequest
+	(*MirrorReply)(nil),                   // 130: tallymq.v1.MirrorReply
+	(*ListMirrorsRequest)(nil),            // 131: tallymq.v1.ListMirrorsRequest
+	(*ListMirrorsReply)(nil),              // 132: tallymq.v1.ListMirrorsReply
+	(*DeleteMirrorRequest)(nil),           // 133: tallymq.v1.DeleteMirrorRequest
+	(*DeleteMirrorReply)(nil),             // 134: tallymq.v1.DeleteMirrorReply
+	(*GetMirrorSourceRequest)(nil),        // 135: tallymq.v1.GetMirrorSourceRequest
+	(*MirrorSource)(nil),                  // 136: tallymq.v1.MirrorSource
+	(*MirrorCheckpoint)(nil),              // 137: tallymq.v1.MirrorCheckpoint
+	(*BrowseForMirrorRequest)(nil),        // 138: tallymq.v1.BrowseForMirrorRequest
+	(*MirrorOrigin)(nil),                  // 139: tallymq.v1.MirrorOrigin
+	(*MirrorCopy)(nil),                    // 140: tallymq.v1.MirrorCopy
+	(*MirrorBatch)(nil),                   // 141: tallymq.v1.MirrorBatch
+	(*MirrorFinished)(nil),                // 142: tallymq.v1.MirrorFinished
+	(*MirrorPage)(nil),                    // 143: tallymq.v1.MirrorPage
+	(*MirrorFilter)(nil),                  // 144: tallymq.v1.MirrorFilter
+	(*Webhook)(nil),                       // 145: tallymq.v1.Webhook
+	(*CreateWebhookRequest)(nil),          // 146: tallymq.v1.CreateWebhookRequest
+	(*UpdateWebhookRequest)(nil),          // 147: tallymq.v1.UpdateWebhookRequest
+	(*GetWebhookRequest)(nil),             // 148: tallymq.v1.GetWebhookRequest
+	(*WebhookReply)(nil),                  // 149: tallymq.v1.WebhookReply
+	(*DeleteWebhookRequest)(nil),          // 150: tallymq.v1.DeleteWebhookRequest
+	(*DeleteWebhookReply)(nil),            // 151: tallymq.v1.DeleteWebhookReply
+	(*ListWebhooksRequest)(nil),           // 152: tallymq.v1.ListWebhooksRequest
+	(*ListWebhooksReply)(nil),             // 153: tallymq.v1.ListWebhooksReply
+	(*Quotas)(nil),                        // 154: tallymq.v1.Quotas
+	(*Account)(nil),                       // 155: tallymq.v1.Account
+	(*CreateTenantRequest)(nil),           // 156: tallymq.v1.CreateTenantRequest
+	(*CreateTenantReply)(nil),             // 157: tallymq.v1.CreateTenantReply
+	(*UpdateTenantRequest)(nil),           // 158: tallymq.v1.UpdateTenantRequest
+	(*UpdateTenantReply)(nil),             // 159: tallymq.v1.UpdateTenantReply
+	(*DeleteTenantRequest)(nil),           // 160: tallymq.v1.DeleteTenantRequest
+	(*DeleteTenantReply)(nil),             // 161: tallymq.v1.DeleteTenantReply
+	(*ListTenantsRequest)(nil),            // 162: tallymq.v1.ListTenantsRequest
+	(*ListTenantsReply)(nil),              // 163: tallymq.v1.ListTenantsReply
+	(*GetTenantRequest)(nil),              // 164: tallymq.v1.GetTenantRequest
+	(*GetTenantReply)(nil),                // 165: tallymq.v1.GetTenantReply
+	(*UpdateUserQuotasRequest)(nil),       // 166: tallymq.v1.UpdateUserQuotasRequest
+	(*UpdateUserQuotasReply)(nil),         // 167: tallymq.v1.UpdateUserQuotasReply
+	(*GetUserQuotasRequest)(nil),          // 168: tallymq.v1.GetUserQuotasRequest
+	(*GetUserQuotasReply)(nil),            // 169: tallymq.v1.GetUserQuotasReply
+	(*GetClusterStatusRequest)(nil),       // 170: tallymq.v1.GetClusterStatusRequest
+	(*GetClusterStatusReply)(nil),         // 171: tallymq.v1.GetClusterStatusReply
+	(*NodeStatus)(nil),                    // 172: tallymq.v1.NodeStatus
+	(*ShardStatus)(nil),                   // 173: tallymq.v1.ShardStatus
+	(*ListNodesRequest)(nil),              // 174: tallymq.v1.ListNodesRequest
+	(*ListNodesReply)(nil),                // 175: tallymq.v1.ListNodesReply
+	(*GetNodeRequest)(nil),                // 176: tallymq.v1.GetNodeRequest
+	(*GetNodeReply)(nil),                  // 177: tallymq.v1.GetNodeReply
+	(*NodeReport)(nil),                    // 178: tallymq.v1.NodeReport
+	(*UnreadTopic)(nil),                   // 179: tallymq.v1.UnreadTopic
+	(*ExpiringCredential)(nil),            // 180: tallymq.v1.ExpiringCredential
+	(*UpgradeStatus)(nil),                 // 181: tallymq.v1.UpgradeStatus
+	(*NodeLoad)(nil),                      // 182: tallymq.v1.NodeLoad
+	(*BusyTopic)(nil),                     // 183: tallymq.v1.BusyTopic
+	(*NodeSetup)(nil),                     // 184: tallymq.v1.NodeSetup
+	(*NodeZone)(nil),                      // 185: tallymq.v1.NodeZone
+	(*DiskStatus)(nil),                    // 186: tallymq.v1.DiskStatus
+	(*StalledReplica)(nil),                // 187: tallymq.v1.StalledReplica
+	(*BlockedKey)(nil),                    // 188: tallymq.v1.BlockedKey
+	(*StalledConsumers)(nil),              // 189: tallymq.v1.StalledConsumers
+	(*StalledGroup)(nil),                  // 190: tallymq.v1.StalledGroup
+	(*UnprotectedGroup)(nil),              // 191: tallymq.v1.UnprotectedGroup
+	(*GetHistoryRequest)(nil),             // 192: tallymq.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),               // 193: tallymq.v1.GetHistoryReply
+	(*HistorySample)(nil),                 // 194: tallymq.v1.HistorySample
+	(*GetFlowsRequest)(nil),               // 195: tallymq.v1.GetFlowsRequest
+	(*GetFlowsReply)(nil),                 // 196: tallymq.v1.GetFlowsReply
+	(*ProducerFlow)(nil),                  // 197: tallymq.v1.ProducerFlow
+	(*ConsumerFlow)(nil),                  // 198: tallymq.v1.ConsumerFlow
+	(*GatewayStatus)(nil),                 // 199: tallymq.v1.GatewayStatus
+	(*GroupLag)(nil),                      // 200: tallymq.v1.GroupLag
+	(*DeadLetterCounts)(nil),              // 201: tallymq.v1.DeadLetterCounts
+	(*DeadLetterCount)(nil),               // 202: tallymq.v1.DeadLetterCount
+	(*CertificateStatus)(nil),             // 203: tallymq.v1.CertificateStatus
+	(*ListShardsRequest)(nil),             // 204: tallymq.v1.ListShardsRequest
+	(*ListShardsReply)(nil),               // 205: tallymq.v1.ListShardsReply
+	(*BeginBackupRequest)(nil),            // 206: tallymq.v1.BeginBackupRequest
+	(*BeginBackupReply)(nil),              // 207: tallymq.v1.BeginBackupReply
+	(*BackupShard)(nil),                   // 208: tallymq.v1.BackupShard
+	(*ConfirmBackupRequest)(nil),          // 209: tallymq.v1.ConfirmBackupRequest
+	(*ConfirmBackupReply)(nil),            // 210: tallymq.v1.ConfirmBackupReply
+	(*GetBackupPageRequest)(nil),          // 211: tallymq.v1.GetBackupPageRequest
+	(*GetBackupPageReply)(nil),            // 212: tallymq.v1.GetBackupPageReply
+	(*EndBackupRequest)(nil),              // 213: tallymq.v1.EndBackupRequest
+	(*EndBackupReply)(nil),                // 214: tallymq.v1.EndBackupReply
+	(*GetShardRequest)(nil),               // 215: tallymq.v1.GetShardRequest
+	(*GetShardReply)(nil),                 // 216: tallymq.v1.GetShardReply
+	(*ShardReport)(nil),                   // 217: tallymq.v1.ShardReport
+	(*PeerCopy)(nil),                      // 218: tallymq.v1.PeerCopy
+	(*Operation)(nil),                     // 219: tallymq.v1.Operation
+	(*PlanStep)(nil),                      // 220: tallymq.v1.PlanStep
+	(*AddNodeRequest)(nil),                // 221: tallymq.v1.AddNodeRequest
+	(*AddNodeReply)(nil),                  // 222: tallymq.v1.AddNodeReply
+	(*RemoveNodeRequest)(nil),             // 223: tallymq.v1.RemoveNodeRequest
+	(*RemoveNodeReply)(nil),               // 224: tallymq.v1.RemoveNodeReply
+	(*ReplaceNodeRequest)(nil),            // 225: tallymq.v1.ReplaceNodeRequest
+	(*ReplaceNodeReply)(nil),              // 226: tallymq.v1.ReplaceNodeReply
+	(*TransferShardRequest)(nil),          // 227: tallymq.v1.TransferShardRequest
+	(*TransferShardReply)(nil),            // 228: tallymq.v1.TransferShardReply
+	(*SyncShardTimeRequest)(nil),          // 229: tallymq.v1.SyncShardTimeRequest
+	(*SyncShardTimeReply)(nil),            // 230: tallymq.v1.SyncShardTimeReply
+	(*ResizeClusterRequest)(nil),          // 231: tallymq.v1.ResizeClusterRequest
+	(*ResizeClusterReply)(nil),            // 232: tallymq.v1.ResizeClusterReply
+	(*SetZonesRequest)(nil),               // 233: tallymq.v1.SetZonesRequest
+	(*SetZonesReply)(nil),                 // 234: tallymq.v1.SetZonesReply
+	(*FinishUpgradeRequest)(nil),          // 235: tallymq.v1.FinishUpgradeRequest
+	(*FinishUpgradeReply)(nil),            // 236: tallymq.v1.FinishUpgradeReply
+	(*DrainNodeRequest)(nil),              // 237: tallymq.v1.DrainNodeRequest
+	(*DrainNodeReply)(nil),                // 238: tallymq.v1.DrainNodeReply
+	(*UndrainNodeRequest)(nil),            // 239: tallymq.v1.UndrainNodeRequest
+	(*UndrainNodeReply)(nil),              // 240: tallymq.v1.UndrainNodeReply
+	(*ListOperationsRequest)(nil),         // 241: tallymq.v1.ListOperationsRequest
+	(*ListOperationsReply)(nil),           // 242: tallymq.v1.ListOperationsReply
+	(*GetOperationRequest)(nil),           // 243: tallymq.v1.GetOperationRequest
+	(*GetOperationReply)(nil),             // 244: tallymq.v1.GetOperationReply
+	(*CancelOperationRequest)(nil),        // 245: tallymq.v1.CancelOperationRequest
+	(*CancelOperationReply)(nil),          // 246: tallymq.v1.CancelOperationReply
+	(*GetAuthorityRequest)(nil),           // 247: tallymq.v1.GetAuthorityRequest
+	(*GetAuthorityReply)(nil),             // 248: tallymq.v1.GetAuthorityReply
+	(*JoinRequest)(nil),                   // 249: tallymq.v1.JoinRequest
+	(*JoinReply)(nil),                     // 250: tallymq.v1.JoinReply
+	(*Setting)(nil),                       // 251: tallymq.v1.Setting
+	(*Grant)(nil),                         // 252: tallymq.v1.Grant
+	(*UserKey)(nil),                       // 253: tallymq.v1.UserKey
+	(*User)(nil),                          // 254: tallymq.v1.User
+	(*UserReply)(nil),                     // 255: tallymq.v1.UserReply
+	(*CreateUserRequest)(nil),             // 256: tallymq.v1.CreateUserRequest
+	(*AddUserKeyRequest)(nil),             // 257: tallymq.v1.AddUserKeyRequest
+	(*DeleteUserKeyRequest)(nil),          // 258: tallymq.v1.DeleteUserKeyRequest
+	(*DeleteUserRequest)(nil),             // 259: tallymq.v1.DeleteUserRequest
+	(*DeleteUserReply)(nil),               // 260: tallymq.v1.DeleteUserReply
+	(*SuspendUserRequest)(nil),            // 261: tallymq.v1.SuspendUserRequest
+	(*ResumeUserRequest)(nil),             // 262: tallymq.v1.ResumeUserRequest
+	(*UpdateDefaultQuotasRequest)(nil),    // 263: tallymq.v1.UpdateDefaultQuotasRequest
+	(*GetDefaultQuotasRequest)(nil),       // 264: tallymq.v1.GetDefaultQuotasRequest
+	(*DefaultQuotasReply)(nil),            // 265: tallymq.v1.DefaultQuotasReply
+	(*GetUserRequest)(nil),                // 266: tallymq.v1.GetUserRequest
+	(*ListUsersRequest)(nil),              // 267: tallymq.v1.ListUsersRequest
+	(*ListUsersReply)(nil),                // 268: tallymq.v1.ListUsersReply
+	(*AddGrantsRequest)(nil),              // 269: tallymq.v1.AddGrantsRequest
+	(*RemoveGrantsRequest)(nil),           // 270: tallymq.v1.RemoveGrantsRequest
+	(*SetAuthModeRequest)(nil),            // 271: tallymq.v1.SetAuthModeRequest
+	(*SetAuthModeReply)(nil),              // 272: tallymq.v1.SetAuthModeReply
+	(*GetAuthStatusRequest)(nil),          // 273: tallymq.v1.GetAuthStatusRequest
+	(*GetAuthStatusReply)(nil),            // 274: tallymq.v1.GetAuthStatusReply
+	(*GetPermissionRequest)(nil),          // 275: tallymq.v1.GetPermissionRequest
+	(*GetPermissionReply)(nil),            // 276: tallymq.v1.GetPermissionReply
+	(*HandlerConflict)(nil),               // 277: tallymq.v1.HandlerConflict
+	(*Record)(nil),                        // 278: tallymq.v1.Record
+	(*Delivery)(nil),                      // 279: tallymq.v1.Delivery
+	(*Handle)(nil),                        // 280: tallymq.v1.Handle
 }
 var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	1,   // 0: tallymq.v1.TopicSettings.order:type_name -> tallymq.v1.TopicOrder
 	0,   // 1: tallymq.v1.TopicSettings.topic_class:type_name -> tallymq.v1.TopicClass
-	17,  // 2: tallymq.v1.Topic.settings:type_name -> tallymq.v1.TopicSettings
+	18,  // 2: tallymq.v1.Topic.settings:type_name -> tallymq.v1.TopicSettings
 	2,   // 3: tallymq.v1.Topic.state:type_name -> tallymq.v1.TopicState
-	19,  // 4: tallymq.v1.Topic.queues:type_name -> tallymq.v1.Queue
-	17,  // 5: tallymq.v1.CreateTopicRequest.settings:type_name -> tallymq.v1.TopicSettings
-	18,  // 6: tallymq.v1.CreateTopicReply.topic:type_name -> tallymq.v1.Topic
+	20,  // 4: tallymq.v1.Topic.queues:type_name -> tallymq.v1.Queue
+	18,  // 5: tallymq.v1.CreateTopicRequest.settings:type_name -> tallymq.v1.TopicSettings
+	19,  // 6: tallymq.v1.CreateTopicReply.topic:type_name -> tallymq.v1.Topic
 	0,   // 7: tallymq.v1.UpdateTopicRequest.topic_class:type_name -> tallymq.v1.TopicClass
-	18,  // 8: tallymq.v1.UpdateTopicReply.topic:type_name -> tallymq.v1.Topic
-	18,  // 9: tallymq.v1.UpdateTopicReply.previous:type_name -> tallymq.v1.Topic
-	18,  // 10: tallymq.v1.ListTopicsReply.topics:type_name -> tallymq.v1.Topic
-	18,  // 11: tallymq.v1.GetTopicReply.topic:type_name -> tallymq.v1.Topic
-	33,  // 12: tallymq.v1.GetTopicReply.retention_holders:type_name -> tallymq.v1.RetentionHolder
-	32,  // 13: tallymq.v1.PurgeTopicReply.groups:type_name -> tallymq.v1.PurgeLoss
-	34,  // 14: tallymq.v1.Group.settings:type_name -> tallymq.v1.GroupSettings
-	39,  // 15: tallymq.v1.Group.queues:type_name -> tallymq.v1.GroupQueue
-	36,  // 16: tallymq.v1.Group.topic_settings:type_name -> tallymq.v1.GroupTopicSettings
-	34,  // 17: tallymq.v1.Group.default_settings:type_name -> tallymq.v1.GroupSettings
-	37,  // 18: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
-	38,  // 19: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
-	46,  // 20: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
-	198, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
-	275, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	34,  // 23: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
-	37,  // 24: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
-	34,  // 25: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
-	35,  // 26: tallymq.v1.PutGroupReply.group:type_name -> tallymq.v1.Group
-	34,  // 27: tallymq.v1.PutGroupReply.replaced:type_name -> tallymq.v1.GroupSettings
-	34,  // 28: tallymq.v1.UpdateGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
-	37,  // 29: tallymq.v1.UpdateGroupRequest.options:type_name -> tallymq.v1.GroupOptions
-	35,  // 30: tallymq.v1.UpdateGroupReply.group:type_name -> tallymq.v1.Group
-	3,   // 31: tallymq.v1.ResetGroupRequest.to:type_name -> tallymq.v1.ResetTo
-	46,  // 32: tallymq.v1.ResetGroupReply.reset:type_name -> tallymq.v1.GroupReset
-	47,  // 33: tallymq.v1.ResetGroupReply.queues:type_name -> tallymq.v1.QueueReset
-	35,  // 34: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
-	35,  // 35: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
-	76,  // 36: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	76,  // 37: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	71,  // 38: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
-	69,  // 39: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
-	5,   // 40: tallymq.v1.TracedMessage.state:type_name -> tallymq.v1.MessageState
-	70,  // 41: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
-	6,   // 42: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
-	4,   // 43: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
-	276, // 44: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
-	7,   // 45: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
-	277, // 46: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	277, // 47: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
-	115, // 48: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	276, // 49: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
-	85,  // 50: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
-	90,  // 51: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
-	95,  // 52: tallymq.v1.ListUnfinishedMessagesReply.messages:type_name -> tallymq.v1.UnfinishedMessage
-	8,   // 53: tallymq.v1.UnfinishedMessage.state:type_name -> tallymq.v1.UnfinishedState
-	100, // 54: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
-	103, // 55: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
-	109, // 56: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
-	112, // 57: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
-	278, // 58: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
-	9,   // 59: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
-	10,  // 60: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	115, // 61: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	115, // 62: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	116, // 63: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	115, // 64: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	126, // 65: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
-	125, // 66: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
-	125, // 67: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
-	136, // 68: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	138, // 69: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
-	139, // 70: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
-	136, // 71: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	135, // 72: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
-	136, // 73: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	140, // 74: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
-	141, // 75: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
-	143, // 76: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
-	143, // 77: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
-	152, // 78: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
-	152, // 79: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
-	152, // 80: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	153, // 81: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
-	152, // 82: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	153, // 83: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
-	153, // 84: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
-	153, // 85: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
-	153, // 86: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
-	152, // 87: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	153, // 88: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
-	153, // 89: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
-	170, // 90: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	171, // 91: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
-	11,  // 92: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	170, // 93: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	170, // 94: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	176, // 95: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	201, // 96: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	199, // 97: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	198, // 98: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	197, // 99: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
-	188, // 100: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
-	188, // 101: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
-	184, // 102: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
-	106, // 103: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
-	185, // 104: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
-	186, // 105: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
-	275, // 106: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	189, // 107: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
-	182, // 108: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
-	180, // 109: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
-	179, // 110: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
-	187, // 111: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
-	177, // 112: tallymq.v1.NodeReport.unread_topics:type_name -> tallymq.v1.UnreadTopic
-	178, // 113: tallymq.v1.NodeReport.expiring_credentials:type_name -> tallymq.v1.ExpiringCredential
-	181, // 114: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
-	183, // 115: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
-	192, // 116: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
-	195, // 117: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
-	196, // 118: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
-	200, // 119: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	215, // 120: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	206, // 121: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
-	12,  // 122: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
-	215, // 123: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	171, // 124: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	216, // 125: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
-	13,  // 126: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
-	14,  // 127: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
-	15,  // 128: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	218, // 129: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	217, // 130: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	218, // 131: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	217, // 132: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	218, // 133: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	217, // 134: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	218, // 135: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	218, // 136: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
-	183, // 137: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
-	218, // 138: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
-	218, // 139: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	217, // 140: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	217, // 141: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	218, // 142: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	217, // 143: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	170, // 144: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	249, // 145: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	251, // 146: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
-	250, // 147: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
-	178, // 148: tallymq.v1.User.expiring:type_name -> tallymq.v1.ExpiringCredential
-	252, // 149: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
-	152, // 150: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	152, // 151: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
-	252, // 152: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
-	250, // 153: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	250, // 154: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	16,  // 155: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
-	16,  // 156: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
-	250, // 157: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
-	16,  // 158: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
-	20,  // 159: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
-	22,  // 160: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
-	24,  // 161: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
-	30,  // 162: tallymq.v1.Admin.PurgeTopic:input_type -> tallymq.v1.PurgeTopicRequest
-	26,  // 163: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
-	28,  // 164: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
-	40,  // 165: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
-	42,  // 166: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
-	44,  // 167: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
-	48,  // 168: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
-	50,  // 169: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
-	52,  // 170: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
-	54,  // 171: tallymq.v1.Admin.LeaveTopic:input_type -> tallymq.v1.LeaveTopicRequest
-	93,  // 172: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
-	96,  // 173: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
-	56,  // 174: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	58,  // 175: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	60,  // 176: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
-	62,  // 177: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
-	63,  // 178: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
-	74,  // 179: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
-	66,  // 180: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
-	67,  // 181: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
-	64,  // 182: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
-	72,  // 183: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
-	77,  // 184: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	98,  // 185: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
-	113, // 186: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
-	79,  // 187: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
-	81,  // 188: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	117, // 189: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	119, // 190: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	121, // 191: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	123, // 192: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	83,  // 193: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
-	86,  // 194: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
-	88,  // 195: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
-	91,  // 196: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
-	127, // 197: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
-	130, // 198: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
-	128, // 199: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
-	132, // 200: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
-	134, // 201: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
-	137, // 202: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
-	144, // 203: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
-	145, // 204: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
-	148, // 205: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
-	146, // 206: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
-	150, // 207: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
-	154, // 208: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
-	156, // 209: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
-	158, // 210: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
-	160, // 211: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
-	162, // 212: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
-	164, // 213: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
-	166, // 214: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
-	261, // 215: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
-	262, // 216: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
-	254, // 217: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
-	265, // 218: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
-	264, // 219: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
-	257, // 220: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
-	259, // 221: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
-	260, // 222: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
-	255, // 223: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
-	256, // 224: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
-	267, // 225: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
-	268, // 226: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
-	269, // 227: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
-	271, // 228: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
-	273, // 229: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
-	168, // 230: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	172, // 231: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	174, // 232: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	190, // 233: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
-	193, // 234: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
-	204, // 235: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
-	207, // 236: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
-	209, // 237: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
-	211, // 238: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
-	202, // 239: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	213, // 240: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	219, // 241: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	221, // 242: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	223, // 243: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	225, // 244: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	227, // 245: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
-	229, // 246: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
-	231, // 247: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
-	233, // 248: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
-	235, // 249: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
-	237, // 250: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
-	239, // 251: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	110, // 252: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
-	101, // 253: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
-	104, // 254: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
-	107, // 255: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
-	241, // 256: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	243, // 257: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	245, // 258: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	247, // 259: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	21,  // 260: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	23,  // 261: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
-	25,  // 262: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	31,  // 263: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
-	27,  // 264: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	29,  // 265: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	41,  // 266: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	43,  // 267: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
-	45,  // 268: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
-	49,  // 269: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	51,  // 270: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	53,  // 271: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	55,  // 272: tallymq.v1.Admin.LeaveTopic:output_type -> tallymq.v1.LeaveTopicReply
-	94,  // 273: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
-	97,  // 274: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
-	57,  // 275: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	59,  // 276: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	61,  // 277: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
-	75,  // 278: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	75,  // 279: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
-	75,  // 280: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	68,  // 281: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
-	68,  // 282: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
-	65,  // 283: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
-	73,  // 284: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
-	78,  // 285: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	99,  // 286: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
-	114, // 287: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
-	80,  // 288: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
-	82,  // 289: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	118, // 290: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	120, // 291: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	122, // 292: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	124, // 293: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	84,  // 294: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
-	87,  // 295: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
-	89,  // 296: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
-	92,  // 297: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
-	129, // 298: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
-	131, // 299: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
-	129, // 300: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
-	133, // 301: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
-	135, // 302: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
-	142, // 303: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
-	147, // 304: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
-	147, // 305: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
-	149, // 306: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
-	147, // 307: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
-	151, // 308: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
-	155, // 309: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
-	157, // 310: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
-	159, // 311: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
-	161, // 312: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
-	163, // 313: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
-	165, // 314: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
-	167, // 315: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
-	263, // 316: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	263, // 317: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	253, // 318: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
-	266, // 319: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
-	253, // 320: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
-	258, // 321: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
-	253, // 322: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
-	253, // 323: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
-	253, // 324: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
-	253, // 325: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
-	253, // 326: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
-	253, // 327: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
-	270, // 328: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
-	272, // 329: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
-	274, // 330: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
-	169, // 331: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	173, // 332: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	175, // 333: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	191, // 334: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
-	194, // 335: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
-	205, // 336: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
-	208, // 337: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
-	210, // 338: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
-	212, // 339: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
-	203, // 340: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	214, // 341: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	220, // 342: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	222, // 343: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	224, // 344: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	226, // 345: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	228, // 346: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
-	230, // 347: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
-	232, // 348: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
-	234, // 349: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
-	236, // 350: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
-	238, // 351: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
-	240, // 352: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	111, // 353: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
-	102, // 354: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
-	105, // 355: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
-	108, // 356: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
-	242, // 357: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	244, // 358: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	246, // 359: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	248, // 360: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	260, // [260:361] is the sub-list for method output_type
-	159, // [159:260] is the sub-list for method input_type
-	159, // [159:159] is the sub-list for extension type_name
-	159, // [159:159] is the sub-list for extension extendee
-	0,   // [0:159] is the sub-list for field type_name
+	19,  // 8: tallymq.v1.UpdateTopicReply.topic:type_name -> tallymq.v1.Topic
+	19,  // 9: tallymq.v1.UpdateTopicReply.previous:type_name -> tallymq.v1.Topic
+	19,  // 10: tallymq.v1.ListTopicsReply.topics:type_name -> tallymq.v1.Topic
+	19,  // 11: tallymq.v1.GetTopicReply.topic:type_name -> tallymq.v1.Topic
+	34,  // 12: tallymq.v1.GetTopicReply.retention_holders:type_name -> tallymq.v1.RetentionHolder
+	33,  // 13: tallymq.v1.PurgeTopicReply.groups:type_name -> tallymq.v1.PurgeLoss
+	35,  // 14: tallymq.v1.Group.settings:type_name -> tallymq.v1.GroupSettings
+	40,  // 15: tallymq.v1.Group.queues:type_name -> tallymq.v1.GroupQueue
+	37,  // 16: tallymq.v1.Group.topic_settings:type_name -> tallymq.v1.GroupTopicSettings
+	35,  // 17: tallymq.v1.Group.default_settings:type_name -> tallymq.v1.GroupSettings
+	38,  // 18: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
+	39,  // 19: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
+	47,  // 20: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
+	200, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
+	277, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	35,  // 23: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
+	38,  // 24: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
+	3,   // 25: tallymq.v1.GroupTopicOptions.filter_setter:type_name -> tallymq.v1.FilterSetter
+	35,  // 26: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
+	36,  // 27: tallymq.v1.PutGroupReply.group:type_name -> tallymq.v1.Group
+	35,  // 28: tallymq.v1.PutGroupReply.replaced:type_name -> tallymq.v1.GroupSettings
+	35,  // 29: tallymq.v1.UpdateGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
+	38,  // 30: tallymq.v1.UpdateGroupRequest.options:type_name -> tallymq.v1.GroupOptions
+	36,  // 31: tallymq.v1.UpdateGroupReply.group:type_name -> tallymq.v1.Group
+	4,   // 32: tallymq.v1.ResetGroupRequest.to:type_name -> tallymq.v1.ResetTo
+	47,  // 33: tallymq.v1.ResetGroupReply.reset:type_name -> tallymq.v1.GroupReset
+	48,  // 34: tallymq.v1.ResetGroupReply.queues:type_name -> tallymq.v1.QueueReset
+	36,  // 35: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
+	36,  // 36: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
+	77,  // 37: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	77,  // 38: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	72,  // 39: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
+	70,  // 40: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
+	6,   // 41: tallymq.v1.TracedMessage.state:type_name -> tallymq.v1.MessageState
+	71,  // 42: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
+	7,   // 43: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
+	5,   // 44: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
+	278, // 45: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
+	8,   // 46: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
+	279, // 47: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	279, // 48: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
+	116, // 49: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	278, // 50: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	86,  // 51: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
+	91,  // 52: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
+	96,  // 53: tallymq.v1.ListUnfinishedMessagesReply.messages:type_name -> tallymq.v1.UnfinishedMessage
+	9,   // 54: tallymq.v1.UnfinishedMessage.state:type_name -> tallymq.v1.UnfinishedState
+	101, // 55: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
+	104, // 56: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
+	110, // 57: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
+	113, // 58: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
+	280, // 59: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	10,  // 60: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
+	11,  // 61: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
+	116, // 62: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	116, // 63: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	117, // 64: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	116, // 65: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	127, // 66: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
+	126, // 67: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
+	126, // 68: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
+	137, // 69: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	139, // 70: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
+	140, // 71: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
+	137, // 72: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	136, // 73: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
+	137, // 74: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	141, // 75: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
+	142, // 76: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
+	144, // 77: tallymq.v1.MirrorPage.filters:type_name -> tallymq.v1.MirrorFilter
+	145, // 78: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
+	145, // 79: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
+	154, // 80: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
+	154, // 81: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
+	154, // 82: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	155, // 83: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
+	154, // 84: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	155, // 85: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
+	155, // 86: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
+	155, // 87: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
+	155, // 88: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
+	154, // 89: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	155, // 90: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
+	155, // 91: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
+	172, // 92: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	173, // 93: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	12,  // 94: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
+	172, // 95: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	172, // 96: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	178, // 97: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	203, // 98: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	201, // 99: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	200, // 100: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	199, // 101: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
+	190, // 102: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
+	190, // 103: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
+	186, // 104: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
+	107, // 105: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
+	187, // 106: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
+	188, // 107: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
+	277, // 108: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	191, // 109: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
+	184, // 110: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
+	182, // 111: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
+	181, // 112: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
+	189, // 113: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
+	179, // 114: tallymq.v1.NodeReport.unread_topics:type_name -> tallymq.v1.UnreadTopic
+	180, // 115: tallymq.v1.NodeReport.expiring_credentials:type_name -> tallymq.v1.ExpiringCredential
+	183, // 116: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
+	185, // 117: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
+	194, // 118: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
+	197, // 119: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
+	198, // 120: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
+	202, // 121: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	217, // 122: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	208, // 123: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
+	13,  // 124: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
+	217, // 125: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	173, // 126: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	218, // 127: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	14,  // 128: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
+	15,  // 129: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
+	16,  // 130: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
+	220, // 131: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	219, // 132: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	220, // 133: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	219, // 134: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	220, // 135: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	219, // 136: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	220, // 137: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	220, // 138: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
+	185, // 139: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
+	220, // 140: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
+	220, // 141: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	219, // 142: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	219, // 143: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	220, // 144: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	219, // 145: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	172, // 146: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	251, // 147: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	253, // 148: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
+	252, // 149: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
+	180, // 150: tallymq.v1.User.expiring:type_name -> tallymq.v1.ExpiringCredential
+	254, // 151: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
+	154, // 152: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	154, // 153: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
+	254, // 154: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
+	252, // 155: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	252, // 156: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	17,  // 157: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
+	17,  // 158: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
+	252, // 159: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
+	17,  // 160: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
+	21,  // 161: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
+	23,  // 162: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
+	25,  // 163: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
+	31,  // 164: tallymq.v1.Admin.PurgeTopic:input_type -> tallymq.v1.PurgeTopicRequest
+	27,  // 165: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
+	29,  // 166: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
+	41,  // 167: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
+	43,  // 168: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
+	45,  // 169: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
+	49,  // 170: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
+	51,  // 171: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
+	53,  // 172: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
+	55,  // 173: tallymq.v1.Admin.LeaveTopic:input_type -> tallymq.v1.LeaveTopicRequest
+	94,  // 174: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
+	97,  // 175: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
+	57,  // 176: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	59,  // 177: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	61,  // 178: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
+	63,  // 179: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
+	64,  // 180: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
+	75,  // 181: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
+	67,  // 182: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
+	68,  // 183: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
+	65,  // 184: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
+	73,  // 185: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
+	78,  // 186: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	99,  // 187: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
+	114, // 188: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
+	80,  // 189: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
+	82,  // 190: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	118, // 191: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	120, // 192: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	122, // 193: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	124, // 194: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	84,  // 195: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
+	87,  // 196: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
+	89,  // 197: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
+	92,  // 198: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
+	128, // 199: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
+	131, // 200: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
+	129, // 201: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
+	133, // 202: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
+	135, // 203: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
+	138, // 204: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
+	146, // 205: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
+	147, // 206: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
+	150, // 207: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
+	148, // 208: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
+	152, // 209: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
+	156, // 210: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
+	158, // 211: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
+	160, // 212: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
+	162, // 213: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
+	164, // 214: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
+	166, // 215: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
+	168, // 216: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
+	263, // 217: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
+	264, // 218: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
+	256, // 219: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
+	267, // 220: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
+	266, // 221: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
+	259, // 222: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
+	261, // 223: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
+	262, // 224: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
+	257, // 225: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
+	258, // 226: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
+	269, // 227: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
+	270, // 228: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
+	271, // 229: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
+	273, // 230: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
+	275, // 231: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
+	170, // 232: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	174, // 233: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	176, // 234: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	192, // 235: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
+	195, // 236: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
+	206, // 237: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
+	209, // 238: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
+	211, // 239: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
+	213, // 240: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
+	204, // 241: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	215, // 242: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	221, // 243: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	223, // 244: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	225, // 245: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	227, // 246: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	229, // 247: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
+	231, // 248: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
+	233, // 249: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
+	235, // 250: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
+	237, // 251: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
+	239, // 252: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
+	241, // 253: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	111, // 254: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
+	102, // 255: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
+	105, // 256: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
+	108, // 257: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
+	243, // 258: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	245, // 259: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	247, // 260: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	249, // 261: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	22,  // 262: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	24,  // 263: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
+	26,  // 264: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	32,  // 265: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
+	28,  // 266: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	30,  // 267: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	42,  // 268: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	44,  // 269: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
+	46,  // 270: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
+	50,  // 271: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	52,  // 272: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	54,  // 273: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	56,  // 274: tallymq.v1.Admin.LeaveTopic:output_type -> tallymq.v1.LeaveTopicReply
+	95,  // 275: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
+	98,  // 276: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
+	58,  // 277: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	60,  // 278: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	62,  // 279: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
+	76,  // 280: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	76,  // 281: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
+	76,  // 282: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	69,  // 283: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
+	69,  // 284: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
+	66,  // 285: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
+	74,  // 286: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
+	79,  // 287: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	100, // 288: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
+	115, // 289: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
+	81,  // 290: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
+	83,  // 291: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	119, // 292: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	121, // 293: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	123, // 294: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	125, // 295: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	85,  // 296: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
+	88,  // 297: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
+	90,  // 298: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
+	93,  // 299: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
+	130, // 300: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
+	132, // 301: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
+	130, // 302: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
+	134, // 303: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
+	136, // 304: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
+	143, // 305: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
+	149, // 306: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
+	149, // 307: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
+	151, // 308: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
+	149, // 309: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
+	153, // 310: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
+	157, // 311: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
+	159, // 312: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
+	161, // 313: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
+	163, // 314: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
+	165, // 315: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
+	167, // 316: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
+	169, // 317: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
+	265, // 318: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	265, // 319: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	255, // 320: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
+	268, // 321: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
+	255, // 322: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
+	260, // 323: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
+	255, // 324: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
+	255, // 325: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
+	255, // 326: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
+	255, // 327: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
+	255, // 328: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
+	255, // 329: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
+	272, // 330: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
+	274, // 331: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
+	276, // 332: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
+	171, // 333: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	175, // 334: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	177, // 335: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	193, // 336: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
+	196, // 337: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
+	207, // 338: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
+	210, // 339: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
+	212, // 340: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
+	214, // 341: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
+	205, // 342: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	216, // 343: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	222, // 344: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	224, // 345: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	226, // 346: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	228, // 347: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	230, // 348: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
+	232, // 349: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
+	234, // 350: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
+	236, // 351: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
+	238, // 352: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
+	240, // 353: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
+	242, // 354: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	112, // 355: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
+	103, // 356: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
+	106, // 357: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
+	109, // 358: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
+	244, // 359: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	246, // 360: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	248, // 361: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	250, // 362: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	262, // [262:363] is the sub-list for method output_type
+	161, // [161:262] is the sub-list for method input_type
+	161, // [161:161] is the sub-list for extension type_name
+	161, // [161:161] is the sub-list for extension extendee
+	0,   // [0:161] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_admin_proto_init() }
@@ -22129,17 +22299,17 @@ func file_tallymq_proto_admin_proto_init() {
 	file_tallymq_proto_admin_proto_msgTypes[52].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[80].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[93].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[128].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[135].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[159].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[181].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[129].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[136].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[160].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[182].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_admin_proto_rawDesc), len(file_tallymq_proto_admin_proto_rawDesc)),
-			NumEnums:      17,
-			NumMessages:   258,
+			NumEnums:      18,
+			NumMessages:   259,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

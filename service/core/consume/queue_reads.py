@@ -18,6 +18,7 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.watches import Watches
 from tallymq.service.core.host import Shard
+from tallymq.service.core.read_marks import QueueId
 
 NO_GROUP = "*"
 """An invalid group name. A watch under this name is woken only by messages that are new for all groups."""
@@ -62,6 +63,10 @@ class QueueReads:
         reader = ShardReader(led.view, led.read, options, topic_id, matcher_of(options.filter))
         for _ in reader.read(offsets):
             await self._cluster.query_slice.pause()
+        for queue, stop in reader.page.offsets.items():
+            # A cursor from before a restore may lie beyond the end.
+            if stop <= find_queue(led.view, options.topic, topic_id, queue).next_offset:
+                self._cluster.read_marks.note(QueueId(options.topic, topic_id, queue), offsets[queue], stop)
         return reader.page
 
     def _led(self, number: int) -> Shard:

@@ -21,6 +21,7 @@ from tallymq.service.core.consume.queue_reads import NO_GROUP
 from tallymq.service.core.errors import Error, Refused, from_outcome, ignoring
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
+from tallymq.service.core.read_marks import QueueId
 from tallymq.service.core.upgrade import require_version
 from tallymq.service.features.remoting.early_retries import EarlyRetries
 from tallymq.service.features.remoting.model import (
@@ -79,6 +80,9 @@ class Queues:
             ends = queue.first_offset, queue.next_offset
             if (moved := _moved_to(standing, queue, wanted)) is not None:
                 return Pulled([], moved, *ends, is_moved=True)
+            if not place.group:
+                read_queue = QueueId(place.topic, place.topic_id, place.queue)
+                self._cluster.read_marks.note(read_queue, wanted.offset, wanted.offset)
             is_held = standing.is_paused or (standing.waits_for_parent and wanted.unfinished is not None)
             if wanted.offset < queue.next_offset and not is_held and (allowed := self._pacing.allowance(position)):
                 break
@@ -91,6 +95,8 @@ class Queues:
             found, next_offset, retries = await self._read_with_retries(led, place, wanted, allowed, read)
         else:
             (found, next_offset), retries = await read(wanted.offset, options.records_max, None), []
+        if not place.group:
+            self._cluster.read_marks.note(QueueId(place.topic, place.topic_id, place.queue), wanted.offset, next_offset)
         self._pacing.count(position, count := sum([each.count for each in found + retries]))
         self._metrics.records_delivered.inc(count)
         self._metrics.record_bytes_delivered.inc(sum([len(each.records) for each in found + retries]))

@@ -104,6 +104,7 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         idle_consumers=[pb.StalledGroup(**vars(each)) for each in report.warnings.idle_consumers],
         stalled_consumers=[pb.StalledConsumers(**vars(each)) for each in report.warnings.stalled_consumers],
         unread_topics=[pb.UnreadTopic(**vars(each)) for each in report.warnings.unread_topics],
+        unreceived_topics=report.warnings.unreceived_topics,
         expiring_credentials=map(expiring_message, report.warnings.expiring_credentials),
         unprotected_groups=[pb.UnprotectedGroup(**vars(each)) for each in report.warnings.unprotected_groups],
         disk_full_ms=report.warnings.disk_full_ms,

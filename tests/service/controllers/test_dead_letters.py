@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from itertools import count
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from structlog.testing import capture_logs
 from tallymq import AsyncTally
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
+from tallymq.service.bootstrap import joining
 from tallymq.service.config.loading import load
 from tallymq.service.controllers import dead_letters
 from tallymq.service.core.admin.groups import handlers as admin_groups
@@ -28,6 +30,13 @@ from tests.support.waiting import until
 A, M = admin_pb2, messaging_pb2
 TOPIC, GROUP, QUEUES = "transfers", "bank-b", 4
 DAY_MS = 86_400_000
+
+
+@pytest.fixture
+async def instant(tmp_path: Path) -> AsyncIterator[Running]:
+    """A node on the instant host whose operator has set a time."""
+    async with running(tmp_path, instant=True, dead_letters_kept_ms="14d") as node:
+        yield node
 
 
 async def give_up(node: Running, queue: int, count: int = 1) -> None:
@@ -115,7 +124,9 @@ async def test_dead_letters_expire(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         await until(are_gone)
 
 
-async def test_a_dead_letter_is_kept_for_fourteen_days(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_dead_letter_is_kept_for_the_time_that_is_set(
+    instant: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(dead_letters, "DROPPED_AT_ONCE", 2)
     await instant.create_topic(TOPIC, QUEUES)
     await give_up(instant, 0, 5)
@@ -135,23 +146,20 @@ async def total(node: Running) -> int:
 
 
 @pytest.mark.long
-async def test_a_transactions_dead_letter_is_kept_and_each_expiry_is_announced(instant: Running) -> None:
+async def test_each_expiry_is_announced(instant: Running) -> None:
     await instant.create_topic(TOPIC, QUEUES)
-    await give_up_on_transaction(instant)
     for queue in range(QUEUES):
         await give_up(instant, queue)
     seen = []
     with capture_logs() as logged:
-        for days in (10, 2, 3, 36_500):
+        for days in (10, 2, 3):
             later(instant, days * DAY_MS)
             await look(instant)
             counts = (metric(instant, f"tallymq_dead_letters_{name}") for name in ("expiring", "expired_total"))
             seen.append((await total(instant), *counts))
-    assert seen == [(5, 0, 0), (5, 4, 0), (1, 0, 4), (1, 0, 4)]
+    assert seen == [(4, 0, 0), (4, 4, 0), (0, 0, 4)]
     expiries = [each for each in logged if each["event"] == "dead letters expired and were deleted"]
     assert [(each["group"], each["topic"], each["count"]) for each in expiries] == [(GROUP, TOPIC, 1)] * 4
-    async with client(instant) as tally:
-        assert [each.message.body for each in await tally.admin.list_dead_letters(GROUP, TOPIC)] == [b"transfer"]
 
 
 @pytest.mark.sample(1, rest="long")
@@ -206,14 +214,22 @@ async def test_a_groups_own_time_applies_to_transactions(instant: Running) -> No
 def test_the_default_that_joining_wrote_into_a_file_is_no_explicit_setting(tmp_path: Path) -> None:
     file, members = tmp_path / "tallymq.toml", {"members": MEMBERS}
 
-    def is_explicit(text: str, **options: str) -> bool:
+    def kept_ms(text: str, **options: str) -> int:
         file.write_text(text)
-        return "dead_letters_kept_ms" in load(file, {}, members | options).explicit_keys
+        return load(file, {}, members | options).dead_letters_kept_ms
 
-    assert not is_explicit("joins = true\ndead_letters_kept_ms = 1209600000")
-    assert is_explicit("joins = true\ndead_letters_kept_ms = 1209600000", dead_letters_kept_ms="14d")
-    assert is_explicit("joins = true\ndead_letters_kept_ms = 60000")
-    assert is_explicit("dead_letters_kept_ms = 1209600000")
+    assert kept_ms("joins = true\ndead_letters_kept_ms = 1209600000") == 0
+    assert kept_ms("joins = true\ndead_letters_kept_ms = 1209600000", dead_letters_kept_ms="14d") == 14 * DAY_MS
+    assert kept_ms('joins = true\ndead_letters_kept_ms = "14d"') == 14 * DAY_MS
+    assert kept_ms("joins = true\ndead_letters_kept_ms = 60000") == 60_000
+    assert kept_ms("dead_letters_kept_ms = 1209600000") == 14 * DAY_MS
+
+
+@pytest.mark.parametrize(("sent", "written"), [("14d", "14d"), ("1209600000", 1_209_600_000), ("0", 0)])
+def test_a_joining_node_writes_a_chosen_time_unlike_the_former_default(sent: str, written: object) -> None:
+    assert joining._as_in_file("dead_letters_kept_ms", sent) == written
+    chosen = load(None, {}, {"dead_letters_kept_ms": "1209600000"})
+    assert chosen.for_new_node("dead_letters_kept_ms") == "14d"
 
 
 @pytest.mark.long
@@ -277,7 +293,7 @@ async def test_a_large_deletion_pauses_between_commands(instant: Running, monkey
 async def test_a_scan_resumes_after_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise, with a million places to visit, the pass would restart every second and never reach the last ones."""
     monkeypatch.setattr(dead_letters, "POSITIONS_AT_ONCE", 1)
-    async with running(tmp_path, instant=True, shards="2") as node:
+    async with running(tmp_path, instant=True, shards="2", dead_letters_kept_ms="14d") as node:
         topic = await node.create_topic(TOPIC, QUEUES)
         first, second = (queue for queue, number in enumerate(topic.queue_shards) if number == 1)
         await give_up(node, first)
@@ -325,8 +341,8 @@ async def test_one_shard_is_scanned_per_loop_iteration(instant: Running, monkeyp
     assert len(looked) == len({*looked}) >= len(instant.host.shards)
 
 
-async def test_they_can_be_kept_forever(tmp_path: Path) -> None:
-    async with running(tmp_path, instant=True, dead_letters_kept_ms="0") as node:
+async def test_dead_letters_are_kept_by_default(tmp_path: Path) -> None:
+    async with running(tmp_path, instant=True) as node:
         await node.create_topic(TOPIC, QUEUES)
         await give_up(node, 0)
         later(node, 36_500 * DAY_MS)
@@ -381,7 +397,7 @@ async def test_only_the_shard_leader_deletes_dead_letters(instant: Running) -> N
 
 async def test_none_is_deleted_until_all_members_support_it(tmp_path: Path) -> None:
     """A node of the previous version stops at such an entry in its log."""
-    async with running(tmp_path, instant=True, members=MEMBERS) as node:
+    async with running(tmp_path, instant=True, members=MEMBERS, dead_letters_kept_ms="14d") as node:
         node.host.connected |= {"node-2", "node-3"}
         node.host.rules["node-2"] = 9
         await node.create_topic(TOPIC, QUEUES)

@@ -226,7 +226,7 @@ class JoinAdmin:
             authority=self._authority_pem(),
             client_authority=client_ca.read_text() if client_ca is not None else "",
             nodes=[status for status in node_statuses(self._cluster) if status.address.peer_address],
-            settings={key: _text(getattr(settings, key)) for key in AGREED},
+            settings={key: _text(settings.for_new_node(key)) for key in AGREED},
             epoch=epoch_of(self._cluster.metadata.view),
         )
 

@@ -74,7 +74,7 @@ class Setups:
     def inherited_settings(self) -> str:
         """Return the settings that a new node takes from this one, as a JSON object."""
         keys = (self._settings.explicit_keys | _ALWAYS_STATED) - _NOT_INHERITED
-        values = {_NAMES.get(key, key): self._settings.value(key) for key in keys}
+        values = {_NAMES.get(key, key): self._settings.for_new_node(key) for key in keys}
         return json.dumps(values, default=_as_text, sort_keys=True)
 
     def _former_addresses(self, registered: Sequence[NodeInfo]) -> list[str]:

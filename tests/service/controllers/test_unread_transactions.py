@@ -1,0 +1,118 @@
+"""On a topic without groups, the default retention keeps a committed message until somebody has read it."""
+
+import pytest
+
+from tallymq import AsyncTally
+from tallymq._cluster.health import examine
+from tallymq.proto import admin_pb2, broker_pb2
+from tallymq.service.core.read_marks import PAUSE_MS_MAX, STEADY_MS, QueueId, ReadMarks
+from tests.support.cli.answers import NOW_MS, well
+from tests.support.service.retention import SECONDS, TOPIC, first_offset, made, publish
+from tests.support.service.running import running
+from tests.support.waiting import until
+
+DAY_MS = 86_400_000
+QUEUE = QueueId(TOPIC, 1, 0)
+
+
+async def commit(node):
+    async with AsyncTally(f"tally://{node.node.address}", group="bank-a", timeout_s=SECONDS) as tally:
+        await (await tally.prepare(TOPIC, "transfer")).commit()
+
+
+async def scan_after(node, days):
+    before = node.host.now_ms
+    node.host.now_ms = lambda: before() + days * DAY_MS
+    # Retention follows the time of the shard's last entry.
+    await publish(node, "later")
+    for retention in node.node.parts.shards.retention.values():
+        await retention._scan()
+
+
+async def reported(node):
+    return [*(await node.admin.GetNode(admin_pb2.GetNodeRequest(), timeout=SECONDS)).report.unreceived_topics]
+
+
+def read(node, **fields):
+    return node.simple.Read(broker_pb2.BroadcastRequest(topic=TOPIC, max_messages=10, **fields), timeout=SECONDS)
+
+
+async def test_a_receiver_that_starts_late_gets_the_committed_message(instant):
+    await made(instant)
+    await publish(instant, "plain")
+    await commit(instant)
+    await scan_after(instant, 8)
+    assert first_offset(instant) == 1
+    assert await reported(instant) == [TOPIC]
+
+    request = broker_pb2.ReceiveRequest(topic=TOPIC, consumer_group="bank-b", max_messages=1, wait_ms=10_000)
+    (message,) = (await instant.simple.Receive(request, timeout=SECONDS)).messages
+    assert message.body == b"transfer"
+    await instant.simple.Ack(broker_pb2.AckRequest(receipts=[message.receipt]), timeout=SECONDS)
+    await scan_after(instant, 0)
+    assert first_offset(instant) == 2
+    assert await reported(instant) == []
+
+
+@pytest.mark.parametrize("settings", [{"retention_ms": DAY_MS}, {"retention_bytes": 1 << 30}], ids=str)
+async def test_a_chosen_retention_or_size_deletes_it(instant, settings):
+    await made(instant, **settings)
+    await commit(instant)
+    await scan_after(instant, 8)
+    assert first_offset(instant) == 1
+
+
+@pytest.mark.parametrize("has_read", [True, False], ids=["from the start", "a look at the end"])
+async def test_a_broadcast_reader_releases_only_what_it_has_read(instant, has_read):
+    await made(instant)
+    await commit(instant)
+    await read(instant, cursor=(await read(instant, start_at_earliest=has_read)).cursor)
+    await scan_after(instant, 8)
+    assert first_offset(instant) == int(has_read)
+
+
+async def test_a_mirror_releases_it_and_does_not_keep_its_copy(tmp_path):
+    async with (
+        running(tmp_path / "paris", instant=True, cluster="paris") as paris,
+        running(tmp_path / "tokyo", instant=True, cluster="tokyo") as tokyo,
+    ):
+        await made(paris)
+        await commit(paris)
+        request = admin_pb2.CreateMirrorRequest(name="m", servers=[str(paris.node.address)], topics=[TOPIC])
+        await tokyo.admin.CreateMirror(request, timeout=SECONDS)
+        cluster = paris.node.parts.cluster
+        queue = QueueId(TOPIC, cluster.topic(TOPIC).topic_id, 0)
+        while not cluster.read_marks.read(queue):
+            # The mirror's next read tells what it has stored.
+            await publish(paris, "plain")
+            await until(lambda: cluster.read_marks.has_reader(queue))
+        for node in paris, tokyo:
+            await scan_after(node, 8)
+            assert first_offset(node) > 0
+
+
+@pytest.mark.parametrize(("pause_ms", "is_steady"), [(PAUSE_MS_MAX, True), (PAUSE_MS_MAX + 1, False)])
+def test_a_steady_reader_releases_the_messages_before_its_start(pause_ms, is_steady):
+    now_ms = 0
+    marks = ReadMarks(lambda: now_ms)
+    while now_ms <= STEADY_MS + pause_ms:
+        marks.note(QUEUE, 5, 6)
+        now_ms += pause_ms
+    assert marks.read(QUEUE) == range(0 if is_steady else 5, 6)
+
+
+def test_only_reads_without_a_gap_add_up():
+    marks = ReadMarks(lambda: 0)
+    for start, stop in (8, 9), (0, 2), (2, 4), (6, 7):
+        marks.note(QUEUE, start, stop)
+    assert marks.read(QUEUE) == range(4)
+    marks.forget_deleted(lambda _: None)
+    assert not marks.read(QUEUE)
+
+
+def test_health_names_the_topic():
+    cluster = well()
+    cluster.answers[1].report.unreceived_topics.append("deposits")
+    (finding,) = examine(cluster, {}, NOW_MS).findings
+    assert finding.severity == "notice"
+    assert "deposits" in finding.message
