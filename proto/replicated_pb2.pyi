@@ -1078,7 +1078,7 @@ class PutTopicPolicy(_message.Message):
     def __init__(self, name: _Optional[str] = ..., policy: _Optional[_Union[TopicPolicy, _Mapping]] = ..., remove: bool = ...) -> None: ...
 
 class GroupOptions(_message.Message):
-    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms", "holds_messages", "max_rate_per_hour", "left_ms")
+    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms", "holds_messages", "max_rate_per_hour", "left_ms", "filter_setter", "inherited_filter_ms")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1089,6 +1089,8 @@ class GroupOptions(_message.Message):
     HOLDS_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     MAX_RATE_PER_HOUR_FIELD_NUMBER: _ClassVar[int]
     LEFT_MS_FIELD_NUMBER: _ClassVar[int]
+    FILTER_SETTER_FIELD_NUMBER: _ClassVar[int]
+    INHERITED_FILTER_MS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     paused: bool
     expires_after_ms: int
@@ -1099,7 +1101,9 @@ class GroupOptions(_message.Message):
     holds_messages: bool
     max_rate_per_hour: int
     left_ms: int
-    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., holds_messages: bool = ..., max_rate_per_hour: _Optional[int] = ..., left_ms: _Optional[int] = ...) -> None: ...
+    filter_setter: int
+    inherited_filter_ms: int
+    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., holds_messages: bool = ..., max_rate_per_hour: _Optional[int] = ..., left_ms: _Optional[int] = ..., filter_setter: _Optional[int] = ..., inherited_filter_ms: _Optional[int] = ...) -> None: ...
 
 class UpdateGroup(_message.Message):
     __slots__ = ("name", "options", "changed")
@@ -1370,10 +1374,12 @@ class ResetQueue(_message.Message):
     def __init__(self, group: _Optional[str] = ..., deletion: _Optional[int] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., reset_ms: _Optional[int] = ..., reapply: bool = ..., limit: _Optional[int] = ...) -> None: ...
 
 class DeleteGroup(_message.Message):
-    __slots__ = ("name",)
+    __slots__ = ("name", "leaves_mirrors")
     NAME_FIELD_NUMBER: _ClassVar[int]
+    LEAVES_MIRRORS_FIELD_NUMBER: _ClassVar[int]
     name: str
-    def __init__(self, name: _Optional[str] = ...) -> None: ...
+    leaves_mirrors: bool
+    def __init__(self, name: _Optional[str] = ..., leaves_mirrors: bool = ...) -> None: ...
 
 class DropGroup(_message.Message):
     __slots__ = ("name", "deletion", "limit")

@@ -1,4 +1,4 @@
-"""LeaveTopic, for the server and `memory://`: what a group gives up, and when it may not."""
+"""What a group gives up on a topic, and when it may neither leave nor be deleted. For the server and `memory://`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from msgspec import Struct
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.lag import unfinished_on
-from tallymq.txn.consumption.group_options import options_of
+from tallymq.txn.consumption.group_options import has_settings, options_of
 from tallymq.txn.model.answers import GroupInfo, TopicInfo
-from tallymq.txn.model.types import GroupOptions, View
+from tallymq.txn.model.types import View
 from tallymq.txn.queries import departures, lookup
 
 
@@ -44,34 +44,37 @@ def stake_on(view: View, group: str, topic: TopicInfo, queue: int, now_ms: int) 
     position = lookup.group_queue(view, group, topic.name, queue)
     if position is None:
         return Stake(has_position=False, unread=unfinished_on(info, None))
+    is_busy = position.leased > 0 and departures.has_running_lease(view, group, topic.topic_id, queue, now_ms)
     return Stake(
         has_position=True,
         unread=unfinished_on(info, position),
         dead_letters=position.dead_letters,
-        leased=position.leased,
+        leased=position.leased if is_busy else 0,
         is_claimed=departures.is_claimed(view, group, topic.topic_id, queue, now_ms),
     )
 
 
 def plan_departure(group: GroupInfo, topic: str, stakes: Sequence[Stake], *, is_read: bool) -> Departure:
     """Return what a group gives up on a topic. Raises Refused GROUP_IN_USE while the group reads it."""
-    if is_read or any(each.is_claimed for each in stakes):
-        hint = "Stop its consumers of this topic first. One that polls counts for 10 s, and one by offsets for 45 s."
-        raise _in_use(f"{group.name} reads {topic}", hint)
-    # A poller may take much longer over its messages than the time for which a poll counts.
-    if leased := sum(each.leased for each in stakes):
-        hint = "Wait until they are acknowledged or their leases expire. A reset to `latest` ends the leases at once."
-        raise _in_use(f"{group.name} has leases on {leased:,} of the messages of {topic}", hint)
+    message = "The group is reading the topic, so it has not left."
+    require_unused(group.name, topic, stakes, is_read=is_read, message=message)
     if any(each.has_position for each in stakes):
         return Departure(sum(each.unread for each in stakes), sum(each.dead_letters for each in stakes), True)
-    options = options_of(group, topic)
-    has_options = options != GroupOptions(topic, left_ms=options.left_ms)
+    has_options = has_settings(options_of(group, topic))
     has_policy = any(each.topic == topic for each in group.policies)
     return Departure(unread=0, dead_letters=0, was_member=has_options or has_policy)
 
 
-def _in_use(detail: str, hint: str) -> Refused:
-    return Refused(Error.GROUP_IN_USE, detail, message="The group is reading the topic, so it has not left.", hint=hint)
+def require_unused(group: str, topic: str, stakes: Sequence[Stake], *, is_read: bool, message: str = "") -> None:
+    """Raise Refused GROUP_IN_USE while a group reads a topic or has leases there. `message` replaces the error's."""
+    if is_read or any(each.is_claimed for each in stakes):
+        hint = "Stop its consumers of this topic first. One that polls counts for 10 s, and one by offsets for 45 s."
+        raise Refused(Error.GROUP_IN_USE, f"{group} reads {topic}", message=message, hint=hint)
+    # A poller may take much longer over its messages than the time for which a poll counts.
+    if leased := sum(each.leased for each in stakes):
+        detail = f"{group} has leases on {leased:,} of the messages of {topic}"
+        hint = "Wait until they are acknowledged or their leases expire. A reset to `latest` ends the leases at once."
+        raise Refused(Error.GROUP_IN_USE, detail, message=message, hint=hint)
 
 
 def departure_message(departure: Departure) -> pb.LeaveTopicReply:

@@ -61,13 +61,19 @@ def check_update(update: UpdateGroup) -> None:
 
 def options_fields(options: tuple[GroupOptions, ...]) -> dict[str, Any]:
     """Return the fields of a `Group` message that hold its options."""
-    shown = [replace(each, holds_messages=False, left_ms=0) for each in options]
-    messages = {each.topic: _message(each) for each in shown if each != GroupOptions(each.topic)}
+    visible = [replace(each, holds_messages=False, left_ms=0, inherited_filter_ms=0) for each in options]
+    shown = {each.topic: each for each in visible if each != GroupOptions(each.topic)}
+    of_group = shown.pop("", None)
     return {
         "held_topics": held_topics(options),
-        "options": messages.pop("", None),
-        "topic_options": [pb.GroupTopicOptions(topic=topic, options=each) for topic, each in messages.items()],
+        "options": None if of_group is None else _message(of_group),
+        "topic_options": [_topic_message(each) for each in shown.values()],
     }
+
+
+def _topic_message(options: GroupOptions) -> pb.GroupTopicOptions:
+    setter = pb.FilterSetter.Name(options.filter_setter)
+    return pb.GroupTopicOptions(topic=options.topic, options=_message(options), filter_setter=setter)
 
 
 def _message(options: GroupOptions) -> pb.GroupOptions:

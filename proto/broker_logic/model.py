@@ -113,7 +113,7 @@ class ConsumerOptions(Struct, frozen=True):
     start_at_ms: int = 0
     """If set, a group that has no position on a queue starts at the first message visible since this time."""
     filter: Filter | None = None
-    """The filter that the consumer requires of its group. None accepts the stored one."""
+    """The filter that the consumer requires of its group. None inherits an operator's, if there is one."""
     is_filter_held: bool = False
     """Set by the core once `filter` is claimed for this consumer."""
     no_backoff: bool = False

@@ -84,11 +84,15 @@ def filter_after(info: GroupInfo | None, update: UpdateGroup) -> Filter:
 
 
 class GroupScan:
-    """The verdicts of one version of a group's filter on the offsets ahead of its cursor on one queue."""
+    """The verdicts of one version of a group's filter on the offsets ahead of its cursor on one queue.
 
-    def __init__(self, info: GroupInfo, topic: str, topic_id: int) -> None:
+    With `skips_nothing`, every message matches, for a consumer that does not inherit the filter.
+    """
+
+    def __init__(self, info: GroupInfo, topic: str, topic_id: int, *, skips_nothing: bool = False) -> None:
         self._version, self._filter, self._topic = info.options_version, group_filter(info, topic), topic
-        self._matcher = matcher_of(self._filter)
+        self.skips_nothing = skips_nothing
+        self._matcher = None if skips_nothing else matcher_of(self._filter)
         self._topic_id = topic_id
         self._start = self._size = self._skipped = 0
 

@@ -20,6 +20,7 @@ in every later format without change, so no data is migrated.
 - 15: postponed messages and hourly rates (version 17). An older version would lose the timers, and exceed the rates.
 - 16: the turn of new messages (version 18). An older version would lease other messages than the other replicas.
 - 17: groups that have left a topic (version 19). An older version would keep their cursors, and lose their epochs.
+- 18: the setters of filters (version 20). An older version would lose them, and apply a consumer's filter to all.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery keeps it, or raises it to 9 or
 12; see `txn.epochs.begin`.
@@ -34,6 +35,7 @@ from tallymq.raftlog.errors import DirectoryFormatUnknown, LogDamaged, StoreFail
 from tallymq.raftlog.storage.keys import applied_range, state_format_key
 from tallymq.raftlog.storage.store import Pair, Store
 from tallymq.txn.model.types import (
+    FILTER_SETTERS_VERSION,
     MACHINE_VERSION_11,
     MACHINE_VERSION_12,
     MACHINE_VERSION_13,
@@ -58,7 +60,8 @@ PURGED_SPANS_FORMAT = 14
 POSTPONING_FORMAT = 15
 TURNS_FORMAT = 16
 DEPARTURES_FORMAT = 17
-STATE_FORMAT_MAX = DEPARTURES_FORMAT
+FILTER_SETTERS_FORMAT = 18
+STATE_FORMAT_MAX = FILTER_SETTERS_FORMAT
 STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
 _FORMAT_BY_VERSION = {
@@ -71,6 +74,7 @@ _FORMAT_BY_VERSION = {
     MACHINE_VERSION_17: POSTPONING_FORMAT,
     MACHINE_VERSION_18: TURNS_FORMAT,
     MACHINE_VERSION_19: DEPARTURES_FORMAT,
+    FILTER_SETTERS_VERSION: FILTER_SETTERS_FORMAT,
 }
 _FORMAT = struct.Struct("<I")
 _WRITES_MAX = 100

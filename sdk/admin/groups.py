@@ -214,7 +214,7 @@ class GroupOperations(Caller):
             False if the group was already gone, perhaps through an attempt of this call whose reply was lost.
 
         Raises:
-            GroupInUse: It has consumers. Nothing was deleted.
+            GroupInUse: It has consumers or running leases, or was polled in the last 10 s. Nothing was deleted.
 
         Example:
             tally.admin.delete_group("bank-b")

@@ -198,6 +198,7 @@ class Group:
         options: The options for the whole group.
         topic_options: The topics that have additional options, such as a pause.
         held_topics: The topics that it was created for, whose messages it holds even before its first consumer.
+        filter_setters: Who set the filter on each topic, "operator" or "consumer", if the cluster stores that.
 
     Example:
         group = tally.admin.describe_group("bank-b").group
@@ -210,6 +211,7 @@ class Group:
     options: GroupOptions
     topic_options: dict[str, GroupOptions]
     held_topics: tuple[str, ...] = field(default=(), compare=False)
+    filter_setters: dict[str, str] = field(default_factory=dict, compare=False)
 
 
 @result
@@ -431,6 +433,9 @@ def topic_status_of(reply: pb.GetTopicReply) -> TopicStatus:
     return read(TopicStatus, reply, topic=topic_of(reply.topic), queues=tuple(read_all(Queue, reply.topic.queues)))
 
 
+_FILTER_SETTERS = {pb.FILTER_SETTER_OPERATOR: "operator", pb.FILTER_SETTER_CONSUMER: "consumer"}
+
+
 def group_of(group: pb.Group) -> Group:
     """Read a group's settings."""
     return Group(
@@ -440,6 +445,11 @@ def group_of(group: pb.Group) -> Group:
         options=_group_options_of(group.options),
         topic_options={each.topic: _group_options_of(each.options) for each in group.topic_options},
         held_topics=tuple(group.held_topics),
+        filter_setters={
+            each.topic: _FILTER_SETTERS[each.filter_setter]
+            for each in group.topic_options
+            if each.filter_setter in _FILTER_SETTERS
+        },
     )
 
 

@@ -265,10 +265,11 @@ def show(run: Run, name: str) -> None:
 def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     """Delete groups, with their positions and dead letters.
 
-    Messages are kept for a group until it reads them or is deleted. A group with connected consumers cannot be deleted;
-    a consumer that connects later creates a new group of that name. To give up one topic, use `tallymq group leave`.
+    Messages are kept for a group until it reads them or is deleted. A group with consumers cannot be deleted; one that
+    polls counts for 10 s, and while it has a lease. A consumer that connects later creates a new group of that name.
+    To give up one topic, use `tallymq group leave`.
 
-    A mirror that follows the group creates it again. So first let the group leave its topics at every site.
+    This cluster's mirrors stop following the group. It stays at other sites until it is deleted there.
     """
     question = "Delete {}, its positions and its dead letters permanently?"
     delete_each(run, names, lambda name: run.writer.delete_group(required(name), missing_ok=False), question, yes=yes)

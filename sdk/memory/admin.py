@@ -76,7 +76,7 @@ from tallymq.txn.model.outcomes import (
     QueueDropped,
     Redelivered,
 )
-from tallymq.txn.model.types import TopicPolicy
+from tallymq.txn.model.types import FilterSetter, TopicPolicy
 from tallymq.txn.queries import lookup, retention
 from tallymq.txn.queries import resets as reset_queries
 from tallymq.txn.queries.delayed import delayed_messages, with_size
@@ -248,7 +248,7 @@ class Admin:
         stated = filter_after(lookup.group(self._view, name), update)
         filters.check_free(self._state, self._consumers.live(topic), name, topic, stated)
         self._state.ensure_group(name)
-        self._state.require(update)
+        filters.store(self._state, update, FilterSetter.OPERATOR)
         if request.create and topic:
             self._state.apply(hold_command(name, topic))
         self._expiring[name] = False

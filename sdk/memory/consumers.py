@@ -115,6 +115,8 @@ class Subscription:
         options, state = self.options, self._state
         if options is None or self._records <= 0 or self._bytes <= 0:
             return False
+        if filters.must_wait(state, self._consumers.live(options.topic), options):
+            return False
         return lookup.has_leasable(state.shard.view, options.group, options.topic, queue, state.now_ms)
 
     def _lease(self, queue: int, records_max: int) -> int:
@@ -130,7 +132,7 @@ class Subscription:
                 return 0
             records = min(records, allowed)
         plain = lease_command(options, queue, records, min(self._bytes, LEASE_BYTES_MAX))
-        result = state.apply(filters.filtered(state, plain))
+        result = state.apply(filters.filtered(state, plain, options.filter))
         if not isinstance(result, Leased):
             return 0
         attempts_max = lookup.attempts_max(state.shard.view, options.group, options.topic)
@@ -160,13 +162,18 @@ class Consumers:
     def join(self, subscription: Subscription) -> None:
         """Add a subscription."""
         assert subscription.options is not None
-        self._by_topic.setdefault(subscription.options.topic, []).append(subscription)
+        topic = subscription.options.topic
+        self._by_topic.setdefault(topic, []).append(subscription)
+        filters.release_unstated(self._state, self.live(topic), topic)
 
     def leave(self, subscription: Subscription) -> None:
         """Remove a subscription."""
-        for subscriptions in self._by_topic.values():
+        for topic, subscriptions in self._by_topic.items():
             if subscription in subscriptions:
                 subscriptions.remove(subscription)
+                filters.release_unstated(self._state, self.live(topic), topic)
+                # Consumers with a filter may have waited for this one.
+                self._state.woken.add(topic)
 
     def count(self, group: str) -> int:
         """Return the number of a group's subscriptions."""

@@ -20,6 +20,7 @@ from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
 from tallymq.service.core.admin.groups.departures import DepartureAdmin
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
+from tallymq.service.core.admin.groups.readers import Readers
 from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
 from tallymq.service.core.admin.groups.unfinished import UnfinishedAdmin
@@ -60,7 +61,8 @@ class Administration:
         setups: PeerSetups,
     ) -> None:
         identity, add, is_standalone = join_identity(settings), dispatcher.add, not settings.members
-        self.groups = add(GroupAdmin(cluster, authorizer, consumers, group_lags))
+        readers = Readers(cluster, at)
+        self.groups = add(GroupAdmin(cluster, authorizer, consumers, group_lags, readers))
         self.tenants = add(TenantAdmin(cluster, authorizer))
         self.nodes = add(NodeAdmin(cluster, authorizer, settings, group_lags, sources, can_sign=identity.can_sign))
         self.membership = add(
@@ -81,7 +83,7 @@ class Administration:
         add(ReplayAdmin(cluster, pools))
         add(ReconciliationAdmin(cluster, pools))
         add(DeadLetterAdmin(cluster))
-        add(DepartureAdmin(cluster, at, self.groups.filter_claims))
+        add(DepartureAdmin(cluster, readers, self.groups.filter_claims))
         add(UnfinishedAdmin(cluster, authorizer))
         add(DelayedAdmin(cluster, authorizer))
         add(TraceAdmin(cluster, authorizer, pools))

@@ -176,6 +176,7 @@ class Parts:
             metrics=metrics,
             draining=data.draining,
         )
+        data.delivery.unfiltered.met_filter.subscribe(forwarding.filter_holds.release_soon)
         authenticator = Authenticator(access.verifier.verify, settings.login_failures_per_second)
         core = Core(forwarding, authenticator, access.standing, admin_handlers, broker)
         serve_clients(self.rpc, core.clients)

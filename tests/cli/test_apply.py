@@ -371,8 +371,6 @@ def test_a_misspelled_override_gets_a_warning_until_its_object_exists(site):
 
 
 LOSING_SETTINGS = [
-    pytest.param('[groups."$.g".topics.$]\ntags = "paid || refunded"', id="tags"),
-    pytest.param("""[groups."$.g".topics.$]\nwhere = '''"a b" = 'x' '''""", id="where"),
     pytest.param('[groups."$.g"]\nexpire-after = "1d2h3m"', id="expire-after"),
     pytest.param('[topics.$]\nretention-bytes = "1GB"', id="retention-bytes"),
 ]
@@ -416,13 +414,27 @@ def test_a_filter_gets_no_warning_on_a_topic_that_the_group_leaves(site):
     assert site.warnings("[topics.$]\n[groups.$]\ntopics = []") == []
 
 
-def test_a_filter_of_a_running_consumer_can_be_named(site):
+@pytest.mark.parametrize("reverted", ['topics = ["$"]', "", 'topics.$.where = "n > 1"'], ids=["list", "none", "half"])
+@pytest.mark.sample(1, rest="long")
+def test_a_reverted_filter_is_removed_with_yes(site, reverted):
+    site.expect_applied('[topics.$]\n[groups.$.topics.$]\ntags = "paid"\nwhere = "n > 1"')
+    text = f"[topics.$]\n[groups.$]\n{reverted}"
+    refused = site.apply(text)
+    assert refused.code == 2
+    assert "changes which messages the group gets" in refused.out
+    assert "Warning" not in site.expect_applied(text, flags="--yes").out
+    options = site.tally.admin.describe_group(site.name).group.topic_options.values()
+    assert [(each.tags, each.where) for each in options] == [("", "n > 1")] * ("where" in reverted)
+
+
+def test_a_filter_of_a_running_consumer_stays_and_can_be_taken_over(site):
     site.expect_applied("[topics.$]")
     site.tally.consumer(site.name, group=site.name, tags="paid")(lambda message: None)
     site.tally.start()
-    (warning,) = site.warnings("[topics.$]\n[groups.$]")
-    assert "any consumer that states it" in warning
-    assert "Warning" not in site.expect_applied('[topics.$]\n[groups.$.topics.$]\ntags = "paid"').out
+    assert "Warning" not in site.expect_applied('[topics.$]\n[groups.$]\ntopics = ["$"]').out
+    assert site.tally.admin.describe_group(site.name).group.filter_setters == {site.name: "consumer"}
+    site.expect_applied('[topics.$]\n[groups.$.topics.$]\ntags = "paid"')
+    assert site.tally.admin.describe_group(site.name).group.filter_setters == {site.name: "operator"}
 
 
 def test_a_new_group_on_the_topic_of_an_unnamed_one_is_a_warning_until_it_starts(site):

@@ -86,8 +86,9 @@ def _deletions(wire: Wire, name: str) -> None:
     wire.settle("NegativeAcknowledge", name, wire.lease(name, name), dead_letter=True)
     deleted = wire.call("DeleteDeadLetters", group=name, topic=name, until_time_ms=wire.now_ms() + HOUR_MS).deleted
     assert deleted == 1
-    wire.call("DeleteGroup", name=name)
+    # The group has just polled the topic, and so counts as its reader while the topic exists.
     wire.call("DeleteTopic", name=name)
+    wire.call("DeleteGroup", name=name)
 
 
 def _queues(wire: Wire, topic: str):

@@ -16,6 +16,7 @@ from tallymq.txn.consumption.group import NO_GROUP, forgotten, predates, present
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.consumption.in_flight import has_in_flight
 from tallymq.txn.consumption.removal import OF_GROUP, remove
+from tallymq.txn.metadata.mirror import forget_group
 from tallymq.txn.metadata.tenant import release_group_name
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import DeleteGroup, DropGroup, ExpireGroup, ForgetGroups
@@ -33,6 +34,8 @@ def delete(draft: Draft, command: DeleteGroup) -> Done | Rejection:
     if not known.leaving:
         draft.put(key, replace(known, deletion=draft.index, leaving=True))
         draft.delete(keys.reset_log_key(command.name))
+        if command.leaves_mirrors:
+            forget_group(draft, command.name)
         draft.metadata_changed()
     return Done()
 

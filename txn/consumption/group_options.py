@@ -12,7 +12,7 @@ from tallymq.txn.model.commands import CopyDeparture, LeaveTopic, UpdateGroup
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import GroupState, TopicState
-from tallymq.txn.model.types import GroupOptions
+from tallymq.txn.model.types import FilterSetter, GroupOptions
 
 DEPARTURES_MAX = 256
 """How many departures a group remembers for topics on which it has no options. Beyond that, it forgets the oldest."""
@@ -98,6 +98,11 @@ def _is_only_departure(options: GroupOptions) -> bool:
     return options == GroupOptions(options.topic, left_ms=options.left_ms)
 
 
+def has_settings(options: GroupOptions) -> bool:
+    """Return whether options hold more than the times of a departure and of a filter's removal."""
+    return replace(options, left_ms=0, inherited_filter_ms=0) != GroupOptions(options.topic)
+
+
 def _exists(draft: Draft, topic: str) -> bool:
     return draft.get(keys.topic_key(topic), TopicState) is not None
 
@@ -121,6 +126,11 @@ def filter_on(group: GroupState | GroupInfo, topic: str) -> tuple[str, str]:
     """Return the tags and the condition of the group's filter on a topic. Both are empty if it has none."""
     options = options_of(group, topic)
     return options.tags, options.where
+
+
+def has_consumers_filter(group: GroupState | GroupInfo | None, topic: str) -> bool:
+    """Return whether a consumer has set the group's filter on a topic, which other consumers then do not inherit."""
+    return group is not None and options_of(group, topic).filter_setter == FilterSetter.CONSUMER
 
 
 def dead_letters_kept_ms(group: GroupState | GroupInfo, topic: str) -> int:

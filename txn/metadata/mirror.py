@@ -53,3 +53,15 @@ def delete(draft: Draft, command: DeleteMirror) -> Done | Rejection:
     draft.delete(key)
     draft.metadata_changed()
     return Done()
+
+
+def following(draft: Draft, group: str) -> list[Mirror]:
+    """Return the mirrors that copy a group's position."""
+    return [each for each in mirrors(draft) if group in each.groups]
+
+
+def forget_group(draft: Draft, group: str) -> None:
+    """Make every mirror stop copying a group's position."""
+    for mirror in following(draft, group):
+        others = tuple(each for each in mirror.groups if each != group)
+        draft.put(keys.mirror_key(mirror.name), replace(mirror, groups=others))

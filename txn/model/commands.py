@@ -796,9 +796,13 @@ class ResetQueue(BaseCommand, frozen=True, tag=62):
 
 
 class DeleteGroup(BaseCommand, frozen=True, tag=32):
-    """Metadata shard: delete a group. Every shard then removes its state for that group."""
+    """Metadata shard: delete a group. Every shard then removes its state for that group.
+
+    With `leaves_mirrors`, this cluster's mirrors stop following the group. They would otherwise create it again.
+    """
 
     name: str
+    leaves_mirrors: bool = False
 
     frees_space = True
 

@@ -10,7 +10,7 @@ from typing import Protocol
 
 import msgspec
 
-STATE_MACHINE_VERSION = 19
+STATE_MACHINE_VERSION = 20
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
 is stamped with the lowest version that can apply it (`versions.machine_version`). What each version added:
 
@@ -35,6 +35,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 18: new and due messages take turns in leases, and a leased message remembers when its postponement ended. A will
   stays in its tenant's usage when the time steps back.
 - 19: a group can leave a topic.
+- 20: a group stores who set its filter, and a deleted group leaves the mirrors that follow it.
 """
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
@@ -61,6 +62,9 @@ MACHINE_VERSION_18 = 18
 """Committed like version 15. It adds RetryNow, and changes what Lease chooses from then on."""
 MACHINE_VERSION_19 = 19
 """Committed like version 15. It adds LeaveTopic and CopyDeparture."""
+FILTER_SETTERS_VERSION = 20
+"""Committed like version 15. It adds `GroupOptions.filter_setter` and `inherited_filter_ms`, and
+`DeleteGroup.leaves_mirrors`."""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be
@@ -130,6 +134,15 @@ PRIORITIES = 10
 """The number of priorities. On a priority topic, queue n holds the messages of priority n % PRIORITIES."""
 
 
+class FilterSetter(IntEnum):
+    """Who set a group's filter on a topic. A consumer that states no filter inherits any but a consumer's."""
+
+    UNKNOWN = 0
+    """There is no filter, or it was stored before `FILTER_SETTERS_VERSION`."""
+    OPERATOR = 1
+    CONSUMER = 2
+
+
 class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
     """A group's options on one topic or, if `topic` is empty, on all topics. Every default means "off".
 
@@ -154,6 +167,10 @@ class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
     """If not 0, the exact limit, of which `max_rate` is the rate per second, rounded up."""
     left_ms: int = 0
     """When the group last left this topic; see `consumption.departure`. Clients do not see it."""
+    filter_setter: int = 0
+    """A `FilterSetter`."""
+    inherited_filter_ms: int = 0
+    """When the filter that consumers inherit was last set or removed. Between mirrored sites, the later change wins."""
 
 
 class Reset(Struct, frozen=True):

@@ -170,6 +170,9 @@ TABLE = (
     Since(19, c.LeaveTopic),
     Since(19, c.CopyDeparture),
     Since(19, GroupOptions, "left_ms"),
+    Since(20, GroupOptions, "filter_setter"),
+    Since(20, GroupOptions, "inherited_filter_ms"),
+    Since(20, c.DeleteGroup, "leaves_mirrors"),
 )
 
 

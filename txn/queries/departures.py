@@ -8,8 +8,11 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.state import CursorState
+from tallymq.txn.model.state import CursorState, InFlightRange
 from tallymq.txn.model.types import View
+
+RANGES_READ_MAX = 1_024
+"""A queue with more ranges in flight is taken to have a running lease."""
 
 
 def left_topic_ms(group: GroupInfo | None, topic: str) -> int:
@@ -21,6 +24,17 @@ def is_claimed(view: View, group: str, topic_id: int, queue: int, now_ms: int) -
     """Return whether a consumer by offsets has recently read the queue for the group."""
     cursor = _cursor(view, group, topic_id, queue)
     return cursor is not None and cursor.offsets is not None and now_ms < cursor.offsets.claimed_until_ms
+
+
+def has_running_lease(view: View, group: str, topic_id: int, queue: int, now_ms: int) -> bool:
+    """Return whether a lease of the group on the queue has yet to run out. On a full disk, expired ones stay stored."""
+    draft = reading(view)
+    state = present(draft, group)
+    if isinstance(state, Rejection):
+        return False
+    start = keys.in_flight_key(keys.cursor_id_of(topic_id, queue, state.number), 0)
+    ranges = [each for _, each in draft.range(start, keys.offsets_end(start), RANGES_READ_MAX, InFlightRange)]
+    return len(ranges) == RANGES_READ_MAX or any(each.lease and each.due_ms > now_ms for each in ranges)
 
 
 def is_departing(view: View, group: str, topic_id: int, queue: int) -> bool:

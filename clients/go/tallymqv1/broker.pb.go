@@ -1369,7 +1369,7 @@ type ReceiveRequest struct {
 	StartAtLatest bool                   `protobuf:"varint,6,opt,name=start_at_latest,json=startAtLatest,proto3" json:"start_at_latest,omitempty"`   // A new group skips the messages that are already stored.
 	StartAtTimeMs int64                  `protobuf:"varint,7,opt,name=start_at_time_ms,json=startAtTimeMs,proto3" json:"start_at_time_ms,omitempty"` // A new group starts at the first message visible since this time.
 	Tags          string                 `protobuf:"bytes,8,opt,name=tags,proto3" json:"tags,omitempty"`                                             // Optional: the group's filter, `a || b` or `*`. See docs/guides/filters.md.
-	Where         string                 `protobuf:"bytes,9,opt,name=where,proto3" json:"where,omitempty"`                                           // Optional: an SQL-92 condition on headers. With neither, the stored one applies.
+	Where         string                 `protobuf:"bytes,9,opt,name=where,proto3" json:"where,omitempty"`                                           // Optional: an SQL-92 condition on headers. With neither, an operator's applies.
 	Decompress    bool                   `protobuf:"varint,11,opt,name=decompress,proto3" json:"decompress,omitempty"`                               // Return compressed bodies decompressed, unless they are damaged or too large.
 	// A lease that runs out uses no attempt, and makes its message a suspect: it may have killed the consumer. A reply
 	// with a suspect has no other message, and that lease does use an attempt if it runs out.

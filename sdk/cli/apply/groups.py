@@ -22,7 +22,8 @@ from tallymq.proto.rates import GroupRate
 _OVERRIDDEN = frozenset(("attempts_max", "lease_ms", "backoff_ms_min", "backoff_ms_max"))
 """The settings that a topic's override replaces together."""
 _NO_OPTIONS = GroupOptions(paused=False, expire_after=None, max_rate=None)
-_FILTER_RISKS = dict.fromkeys(("tags", "where"), "changes which messages the group gets")
+_NO_FILTER: Settings = {"tags": "", "where": ""}
+_FILTER_RISKS = dict.fromkeys(_NO_FILTER, "changes which messages the group gets")
 
 
 def plan_groups(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
@@ -55,11 +56,14 @@ def _plan_group_with_topics(run: Run, plan: Plan, name: str, wanted: Settings, s
         return
     if status.missing_shards:
         plan.warnings.append(f"A shard has no leader, so group {name} may have topics that are not shown.")
-    plan.warnings += leftovers_of_group(status.group, wanted, plan.known["topic"])
+    plan.warnings += leftovers_of_group(status.group, wanted, plan.known["topic"], is_named=True)
     for topic in status.topics:
         if "topics" in wanted and topic not in topics:
             _plan_departure(run, plan, name, topic)
-        elif topic in status.group.topic_settings and _OVERRIDDEN.isdisjoint(topics.get(topic, ())):
+            continue
+        if topic not in topics and status.group.filter_setters.get(topic) == "operator":
+            _plan_filter_removal(run, plan, status, topic)
+        if topic in status.group.topic_settings and _OVERRIDDEN.isdisjoint(topics.get(topic, ())):
             _warn_of_override(plan, status, topic, own)
 
 
@@ -105,14 +109,31 @@ def _plan_topic(
         inherited = {**settings_item(group.settings), **_retry_settings(of_group)}
         settings = settings_item(group.topic_settings[topic]) if topic in group.topic_settings else inherited
         current = {**settings, **_current_options(group.topic_options.get(topic, _NO_OPTIONS))}
+    setter = status.group.filter_setters.get(topic) if status else None
+    names_filter = not wanted.keys().isdisjoint(_NO_FILTER)
+    if setter == "operator" or (setter == "consumer" and names_filter):
+        # The files decide the whole filter, so that a reverted line stops skipping messages.
+        wanted = _NO_FILTER | wanted
     changed = differing(wanted, current)
     _check_backoff(plan, f"group {name} on {topic}", (current or {}) | wanted)
+    changes = changes_of(GROUP_TOPIC_OPTIONS, changed, current, _FILTER_RISKS if current else None)
+    if setter == "consumer" and names_filter and changed.keys().isdisjoint(_NO_FILTER):
+        # The same filter must be set again, or it would end when it is removed from the consumer's code.
+        changed |= {part: wanted[part] for part in _NO_FILTER}
+        changes.append(Change("filter", "a consumer's", "the file's", None))
     if changed or not is_held:
-        changes = changes_of(GROUP_TOPIC_OPTIONS, changed, current, _FILTER_RISKS if current else None)
         # An override that is given no lease follows the group's, so one that is equal today must be sent too.
         sent = {**changed, **_retry_settings(wanted), "topic": topic}
         change = partial(run.writer.change_group, name, sent, create=True)
         plan.steps.append(Step(Phase.GROUPS, "update" if is_held else "create", "group", name, changes, change, topic))
+
+
+def _plan_filter_removal(run: Run, plan: Plan, status: GroupStatus, topic: str) -> None:
+    name = status.group.name
+    current = _current_options(status.group.topic_options[topic])
+    changes = changes_of(GROUP_TOPIC_OPTIONS, differing(_NO_FILTER, current), current, _FILTER_RISKS)
+    change = partial(run.writer.change_group, name, {**_NO_FILTER, "topic": topic}, create=False)
+    plan.steps.append(Step(Phase.GROUPS, "update", "group", name, changes, change, topic))
 
 
 def _check_backoff(plan: Plan, title: str, settings: Settings) -> None:

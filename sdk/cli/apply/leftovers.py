@@ -29,13 +29,20 @@ def leftovers_of_topic(topic: Topic, wanted: Settings) -> Iterator[str]:
     )
 
 
-def leftovers_of_group(group: Group, wanted: Settings, known_topics: Collection[str]) -> Iterator[str]:
-    """Describe a group's expiry and its filters on `known_topics`, unless `wanted` names them."""
+def leftovers_of_group(
+    group: Group, wanted: Settings, known_topics: Collection[str], *, is_named: bool
+) -> Iterator[str]:
+    """Describe a group's expiry and its filters on `known_topics`, unless `wanted` names them.
+
+    A consumer's filter ends with its code, and the plan removes an operator's if a file names the group.
+    """
     if group.options.expire_after and "expires_after_ms" not in wanted:
         yield _expiry_text(group)
     for topic in group.topic_options:
         is_left = "topics" in wanted and topic not in wanted["topics"]
-        if topic in known_topics and not is_left:
+        setter = group.filter_setters.get(topic)
+        stays = setter is None or (setter == "operator" and not is_named)
+        if topic in known_topics and stays and not is_left:
             yield from _filter_texts(group, topic, wanted.get("topics", {}).get(topic, ()))
 
 
@@ -53,7 +60,7 @@ def _expiry_text(group: Group) -> str:
 def _filter_texts(group: Group, topic: str, named: Collection[str]) -> Iterator[str]:
     for key, cleared in _CLEARED_FILTER.items():
         if (value := getattr(group.topic_options[topic], key)) and key not in named:
-            # The server does not tell whether a consumer or an operator has set a filter, so the advice covers both.
+            # During an upgrade the server does not tell who has set a filter, so the advice covers consumers too.
             yield (
                 f"Group {group.name} on {topic} keeps {_line(key, value)}, which no file names, and which skips "
                 f"messages. To clear it, remove it from any consumer that states it, and run "

@@ -29,7 +29,7 @@ def warn_of_other_groups(run: Run, plan: Plan, new_groups: Mapping[str, Collecti
     names = [name for name in plan.unnamed["group"] if not _SHARED_SUBSCRIPTION.fullmatch(name)]
     topics_of_others = {}
     for other in _describe(run, plan, names):
-        leftovers = leftovers_of_group(other.group, {}, plan.known["topic"])
+        leftovers = leftovers_of_group(other.group, {}, plan.known["topic"], is_named=False)
         plan.add_leftovers("group", other.group.name, other.topics, leftovers)
         topics_of_others[other.group.name] = set(other.topics)
     for name, topics in new_groups.items():

@@ -129,6 +129,7 @@ class Consumers:
         try:
             with (
                 self.presence.present(options.group, options.topic),
+                self._delivery.unfiltered.reading(options, is_poll=False),
                 Tasks(lambda error: log.error("joining a group failed", exc_info=error)) as tasks,
             ):
                 # The first lease would also give the group its position, but not until the consumer has granted credit.
@@ -166,7 +167,10 @@ class Consumers:
         if options.start_at_latest or options.start_at_ms or topic.options.priority:
             # The fetch may end before it has tried to lease from every queue.
             await join_led_shards(self._cluster, options, topic)
-        with self.presence.present(options.group, options.topic):
+        with (
+            self.presence.present(options.group, options.topic),
+            self._delivery.unfiltered.reading(options, is_poll=True),
+        ):
             return await self._fetch(options, await self._usable_topic(options.topic), record_bytes_max, wait_ms)
 
     def _end_stalled(self) -> None:

@@ -25,6 +25,7 @@ from tallymq.service.core.consume.groups import ensure_on_shard
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.priorities import PriorityGate, PriorityGates
 from tallymq.service.core.consume.rotations import Rotations
+from tallymq.service.core.consume.unfiltered import Unfiltered
 from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
@@ -44,6 +45,8 @@ RETRY_S, RETRY_S_MAX = 0.2, 5.0
 It doubles until a lease succeeds: a full disk rejects thousands of dispatchers, which must not crowd out the commands
 that free space.
 """
+RECHECK_S = 0.5
+"""How often a dispatcher looks whether the consumers that state a filter must still wait for those that state none."""
 DISPATCHERS_AT_ONCE = 32
 """How many dispatchers are woken per loop iteration. Thousands may wait for one queue, or for a shard whose leader has
 changed. Each dispatcher that finds messages leases them in the next iteration.
@@ -65,6 +68,7 @@ class Dispatcher:
         cluster: Cluster,
         metrics: Metrics,
         pacing: Pacing,
+        unfiltered: Unfiltered,
         topic: TopicInfo,
         queue: int,
         group: str,
@@ -97,7 +101,9 @@ class Dispatcher:
         self._found = 0
         """An upper bound on the number of messages that the next lease will find."""
         self._can_refund = False
-        self._filtered = FilteredLeases(cluster, self.shard, topic.topic_id)
+        self._filtered = FilteredLeases(cluster, self.shard, topic.topic_id, unfiltered)
+        self._unfiltered = unfiltered
+        self._recheck: asyncio.TimerHandle | None = None
 
     def note_messages(self) -> None:
         """Note that the queue may have new messages."""
@@ -152,6 +158,8 @@ class Dispatcher:
         if self._retry is not None:
             self._retry.cancel()
             self._retry = None
+        if self._recheck is not None:
+            self._recheck.cancel()
         if self._gate is not None:
             del self._gate.dispatchers[self]
         self._on_empty(self)
@@ -167,7 +175,22 @@ class Dispatcher:
         return has_turn and self._pacing.allowance(self._position) > 0
 
     def _has_capacity(self) -> bool:
-        return any(member.has_capacity for member in self.members)
+        return any(map(self._can_serve, self.members))
+
+    def _can_serve(self, member: Member) -> bool:
+        """Return whether a member has capacity, and its filter would skip nothing that another consumer wants."""
+        if not member.has_capacity:
+            return False
+        if member.options.filter is None:
+            return True
+        must_wait = self._unfiltered.take_precedence(self.shard.view, self.group, self.topic)
+        if must_wait and self._recheck is None:
+            self._recheck = asyncio.get_running_loop().call_later(RECHECK_S, self._recheck_now)
+        return not must_wait
+
+    def _recheck_now(self) -> None:
+        self._recheck = None
+        self.wake()
 
     def _reserve(self) -> tuple[Member, tuple[int, int]] | None:
         """Reserve credit from the next member with capacity, round robin. Return None if there is none."""
@@ -175,7 +198,7 @@ class Dispatcher:
         for _ in range(len(self.members) if allowed else 0):
             member = self.members[0]
             self.members.rotate(-1)
-            if member.has_capacity:
+            if self._can_serve(member):
                 # Leave the credit that this queue cannot use to the member's other queues, so that their leases share
                 # the entry.
                 wanted = self._gate.records_max if self._gate else max(self._found, member.queue_share)
@@ -310,6 +333,7 @@ class Delivery:
         self._metrics = metrics
         self._dispatchers: dict[tuple[str, int], dict[str, Dispatcher]] = {}
         self.rotations = Rotations()
+        self.unfiltered = Unfiltered(cluster)
         self._gates = PriorityGates()
         self._to_wake: dict[Dispatcher, None] = {}
         self._is_waking = False
@@ -336,7 +360,15 @@ class Delivery:
                 # A recreated topic may have its queues on other shards, so it needs new dispatchers. The consumers of
                 # the old topic leave by themselves.
                 dispatcher = dispatchers[member.group] = Dispatcher(
-                    self._cluster, self._metrics, self._pacing, topic, queue, member.group, self._remove, gate
+                    self._cluster,
+                    self._metrics,
+                    self._pacing,
+                    self.unfiltered,
+                    topic,
+                    queue,
+                    member.group,
+                    self._remove,
+                    gate,
                 )
                 dispatcher.is_added = first > 0
             dispatcher.members.append(member)

@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 
 import structlog
 
+from tallymq.proto.broker_logic.filter_setters import lacks_setter, mirrored_update, with_setter
 from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of, needs_version_13
 from tallymq.proto.broker_logic.scanning import filter_update, group_filter
 from tallymq.proto.broker_logic.validation import check_name
@@ -22,9 +23,11 @@ from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
-from tallymq.service.core.upgrade import require_support, require_version
+from tallymq.service.core.upgrade import enable_version, is_supported, require_support, require_version
+from tallymq.txn.consumption.group_options import has_consumers_filter
 from tallymq.txn.model.answers import GroupInfo
-from tallymq.txn.model.types import MACHINE_VERSION_13
+from tallymq.txn.model.commands import UpdateGroup
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION, MACHINE_VERSION_13, FilterSetter
 from tallymq.txn.queries import lookup
 
 HOLD_S = 1.5
@@ -69,19 +72,19 @@ class FilterClaims:
         await cluster.catch_up(metadata)
         cluster.topic(topic)
         async with self.changing(group, topic, wanted):
-            if not is_same(wanted, current := self._current(key)):
-                if not may_change:
-                    raise conflict(group, topic, current)
+            current = self._current(key)
+            if not is_same(wanted, current) and not may_change:
+                raise conflict(group, topic, current)
+            if not self._is_claimed(key, wanted):
                 await require_version(cluster, metadata)
                 # The topic may have been deleted while this call waited, and then needs no group.
                 cluster.topic(topic)
                 await ensure_in_metadata(cluster, group)
-                await cluster.require(metadata, filter_update(group, topic, wanted))
+                await self.store(filter_update(group, topic, wanted), FilterSetter.CONSUMER)
                 log.info(
                     "a consumer changed its group's filter", group=group, topic=topic, by=principal.name, to=str(wanted)
                 )
-                if (info := lookup.group(metadata.view, group)) is not None:
-                    await self._wait_for_copies(info)
+                await self._until_copied(group)
             self._reserve(key)
 
     async def hold_filter(
@@ -93,7 +96,7 @@ class FilterClaims:
         recreate a deleted group.
         """
         key = (group, topic)
-        if not self._cluster.metadata.is_leader or not is_same(wanted, self._current(key)) or key in self._locks:
+        if not self._cluster.metadata.is_leader or not self._is_claimed(key, wanted) or key in self._locks:
             await self._claim(principal, key, wanted, may_change=not is_idle)
         self._unreserve(key)
         self._holds[key] += 1
@@ -104,6 +107,39 @@ class FilterClaims:
             self._holds[key] -= 1
             if not self._holds[key]:
                 del self._holds[key]
+
+    async def release_filter(self, principal: Principal, group: str, topic: str) -> None:
+        """Remove a filter that a consumer has set, unless a live consumer states it. Raises Refused."""
+        await self._cluster.catch_up(self._cluster.metadata)
+        if (group, topic) in self._holds or not has_consumers_filter(self._group(group), topic):
+            return
+        async with self.changing(group, topic, Filter()):
+            # An operator may have set the filter while this call waited.
+            if has_consumers_filter(self._group(group), topic):
+                await self.store(filter_update(group, topic, Filter()), FilterSetter.CONSUMER)
+                log.info("removed a filter that no consumer states any more", group=group, topic=topic)
+
+    async def copy_filter(self, principal: Principal, group: str, topic: str, wanted: Filter, time_ms: int) -> None:
+        """Take over the filter that a mirror's source set at `time_ms`, if it is the newer one. Raises Refused."""
+        cluster = self._cluster
+        matcher_of(wanted)
+        await cluster.catch_up(cluster.metadata)
+        if (group, topic) in self._holds and not is_same(wanted, self._current((group, topic))):
+            return
+        await require_version(cluster, cluster.metadata, FILTER_SETTERS_VERSION)
+        async with self.changing(group, topic, wanted):
+            if update := mirrored_update(self._group(group), filter_update(group, topic, wanted), time_ms):
+                await ensure_in_metadata(cluster, group)
+                await cluster.require(cluster.metadata, update)
+                log.info("a mirror changed a group's filter", group=group, topic=topic, to=str(wanted))
+                await self._until_copied(group)
+
+    async def store(self, update: UpdateGroup, setter: FilterSetter) -> None:
+        """Commit an update within `changing`, with the filter's setter once the cluster stores it. Raises Refused."""
+        cluster = self._cluster
+        if await enable_version(cluster, cluster.metadata, FILTER_SETTERS_VERSION):
+            update = with_setter(self._group(update.name), update, setter, cluster.metadata.clock_ms)
+        await cluster.require(cluster.metadata, update)
 
     def require_support(self, group: str, topic: str, wanted: Filter) -> None:
         """Raise Refused UPGRADE_UNFINISHED for a change to a filter that some node could not compile."""
@@ -130,8 +166,24 @@ class FilterClaims:
                 raise conflict(group, topic, current)
             await asyncio.sleep(POLL_S)
 
+    def _is_claimed(self, key: _Key, wanted: Filter) -> bool:
+        """Return whether a consumer's filter is stored, together with its setter if the cluster can store that."""
+        group, topic = key
+        info = self._group(group)
+        if not is_same(wanted, group_filter(info, topic)):
+            return False
+        cluster = self._cluster
+        return not (lacks_setter(info, topic) and is_supported(cluster, cluster.metadata, FILTER_SETTERS_VERSION))
+
+    async def _until_copied(self, group: str) -> None:
+        if (info := self._group(group)) is not None:
+            await self._wait_for_copies(info)
+
+    def _group(self, name: str) -> GroupInfo | None:
+        return lookup.group(self._cluster.metadata.view, name)
+
     def _current(self, key: _Key) -> Filter:
-        return group_filter(lookup.group(self._cluster.metadata.view, key[0]), key[1])
+        return group_filter(self._group(key[0]), key[1])
 
     def _reserve(self, key: _Key) -> None:
         self._unreserve(key)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
-from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.shares.pools import Pools
@@ -21,11 +21,14 @@ from tallymq.service.core.tasks import Tasks
 POLLER_LIVE_S = 10.0
 """How long a consumer that polls counts as live after its last poll."""
 RETRY_S = 0.2
+RELEASE_S = 1.0
+"""The pause between the requests to remove one filter."""
 HELD_MAX = 10_000
 
 _Key = tuple[Principal, str, str, Filter]
 ClaimCall = Callable[[Principal, str, str, Filter], Awaitable[None]]
 HoldCall = Callable[[Principal, str, str, Filter, bool], Awaitable[None]]
+ReleaseCall = Callable[[Principal, str, str], Awaitable[None]]
 OnLost = Callable[[Refused], None]
 
 
@@ -47,19 +50,36 @@ class _Hold:
 class FilterHolds:
     """Keeps one hold per principal, group, topic and filter.
 
-    `claim` and `hold` call `claim_filter` and `hold_filter` on the metadata shard's leader.
+    `claim`, `hold` and `release` call `claim_filter`, `hold_filter` and `release_filter` on the metadata leader.
     """
 
-    def __init__(self, claim: ClaimCall, hold: HoldCall, pools: Pools) -> None:
+    def __init__(self, claim: ClaimCall, hold: HoldCall, release: ReleaseCall, pools: Pools) -> None:
         self._shares = pools.get("filters", HELD_MAX, "filters of consumers")
         self.claim = claim
         self._hold = hold
+        self._release = release
+        self._releasing = set[tuple[str, str]]()
         self._holds: dict[_Key, _Hold] = {}
         self._tasks = Tasks()
 
     def close(self) -> None:
         """End all holds."""
         self._tasks.cancel()
+
+    def release_soon(self, group: str, topic: str) -> None:
+        """Ask in the background to remove a filter that a consumer has set, unless one still states it."""
+        if (group, topic) not in self._releasing:
+            self._releasing.add((group, topic))
+            self._tasks.start(self._try_release(group, topic))
+
+    async def _try_release(self, group: str, topic: str) -> None:
+        try:
+            # No delivery waits for this, and the next lease that meets the filter asks again.
+            with deadline(None), suppress(Refused):
+                await self._release(SYSTEM, group, topic)
+            await asyncio.sleep(RELEASE_S)
+        finally:
+            self._releasing.remove((group, topic))
 
     @asynccontextmanager
     async def subscribe(

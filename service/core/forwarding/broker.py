@@ -127,7 +127,10 @@ class ForwardingBroker:
         self.release = settle.bind(Leases.release)
         self.postpone = settle.bind(Leases.postpone)
         self.filter_holds = FilterHolds(
-            call.bind(FilterClaims.claim_filter), call.bind(FilterClaims.hold_filter), pools
+            call.bind(FilterClaims.claim_filter),
+            call.bind(FilterClaims.hold_filter),
+            partial(call, FilterClaims.release_filter),
+            pools,
         )
         self.handler_watches = HandlerWatches(call.bind(Messaging.watch_handler))
         self.known_waits = KnownWaits(directory, metrics)

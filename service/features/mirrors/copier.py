@@ -18,15 +18,18 @@ from google.protobuf.message import DecodeError
 
 from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic.batches import check_batch, describe_batch, hashes_of_keys
+from tallymq.proto.broker_logic.filter_setters import mirrored_update
+from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.layout import first_count, set_size
 from tallymq.proto.broker_logic.model import EncodedBatch, Frame
+from tallymq.proto.broker_logic.scanning import filter_update
 from tallymq.raftlog.node.proposal_future import outcome_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.positions import join_shard
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.overload.admission import Admission
-from tallymq.service.core.upgrade import require_version
-from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, Link, Page, Progress, Read
+from tallymq.service.core.upgrade import is_supported, require_version
+from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, CopyFilter, GroupFilter, Link, Page, Progress, Read
 from tallymq.service.features.mirrors.source import find_stream
 from tallymq.txn.messages.copies import position_of
 from tallymq.txn.metadata.owners import stop_reason
@@ -35,7 +38,7 @@ from tallymq.txn.model.commands import StoreCopies
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Finished, Mirror, MirrorPosition
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.types import Batch
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION, Batch
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.departures import left_topic_ms
 from tallymq.txn.queries.mirror_groups import ALL_MS, advance_command, has_finished_after, is_member
@@ -52,12 +55,16 @@ log = structlog.get_logger("tallymq.service.features.mirrors")
 
 @dataclass
 class Target:
-    """The state that all copiers of a node share. `grow(topic, queue_count)` adds queues to a topic."""
+    """The state that all copiers of a node share. `grow(topic, queue_count)` adds queues to a topic.
+
+    `copy_filter(group, topic, wanted, time_ms)` asks the metadata shard's leader to take over a filter.
+    """
 
     cluster: Cluster
     admission: Admission
     link_of: Callable[[Mirror], Link]
     grow: Callable[[str, int], Awaitable[object]]
+    copy_filter: CopyFilter
     page_bytes_max: int = PAGE_BYTES_MAX
     missed: int = 0
 
@@ -165,12 +172,25 @@ class Copier:
         if not by_origin or self._stays_away(group, by_origin, page.purged_until_time_ms):
             return
         cluster, shard = self._cluster, self._shard
+        for each in page.filters:
+            if each.group == group:
+                await self._copy_filter(each)
         await join_shard(cluster, shard, group, cluster.topic(self._topic.name), latest=False)
         for number, queue in find_stream(shard, self._topic, self._queue).items():
             while command := advance_command(reading(shard.view), queue, number, group, cluster.name, by_origin):
                 if not (command := short_of_purged(shard.view, command, page.purged_until_time_ms)):
                     break
                 await cluster.require(shard, command)
+
+    async def _copy_filter(self, source: GroupFilter) -> None:
+        """Give a group the source's filter if that is newer. This site's replica of the metadata saves most calls."""
+        cluster = self._cluster
+        topic = self._topic.name
+        wanted = Filter(source.tags, source.where)
+        info = lookup.group(cluster.metadata.view, source.group)
+        is_due = mirrored_update(info, filter_update(source.group, topic, wanted), source.time_ms) is not None
+        if is_due and is_supported(cluster, cluster.metadata, FILTER_SETTERS_VERSION):
+            await self._target.copy_filter(source.group, topic, wanted, source.time_ms)
 
     def _stays_away(self, group: str, by_origin: Mapping[str, Finished], purged_until_ms: int) -> bool:
         """Return whether a group has left the topic here, and has consumed at neither site since.

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 import msgspec
 from msgspec import Struct
 
+from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.layout import first_count
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.secrets import Secrets
@@ -70,6 +71,15 @@ class CopiedBatch(Struct, frozen=True):
     crc32c: int
 
 
+class GroupFilter(Struct, frozen=True):
+    """The filter that a group's consumers inherit at the source, and when it was set or removed there."""
+
+    group: str
+    tags: str
+    where: str
+    time_ms: int
+
+
 class Page(Struct, frozen=True):
     """The reply to a `Read`. The lag is the count and the age of the messages that remain after `checkpoints`."""
 
@@ -81,6 +91,7 @@ class Page(Struct, frozen=True):
     lag_messages: int = 0
     lag_ms: int = 0
     purged_until_time_ms: int = 0
+    filters: tuple[GroupFilter, ...] = ()
 
 
 class Progress(Struct, frozen=True):
@@ -136,3 +147,4 @@ class Link(Protocol):
 
 
 Connect = Callable[[Mirror, Login], Link]
+CopyFilter = Callable[[str, str, Filter, int], Awaitable[None]]

@@ -14,7 +14,15 @@ from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.overload.admission import Admission
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mirrors.copier import Copier, Target
-from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, Connect, Link, Login, Progress, SourceTopic
+from tallymq.service.features.mirrors.model import (
+    PAGE_BYTES_MAX,
+    Connect,
+    CopyFilter,
+    Link,
+    Login,
+    Progress,
+    SourceTopic,
+)
 from tallymq.txn.metadata.mirror import mirrors
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Mirror
@@ -42,11 +50,12 @@ class MirrorRunner:
         secrets: Secrets,
         connect: Connect,
         grow: Callable[[str, int], Awaitable[object]],
+        copy_filter: CopyFilter,
     ) -> None:
         self.secrets = secrets
         self.connect = connect
         self._cluster = cluster
-        self.target = Target(cluster, admission, self._link_of, grow)
+        self.target = Target(cluster, admission, self._link_of, grow, copy_filter)
         self._links: dict[Mirror, Link] = {}
         self._copiers: dict[_Stream, tuple[Copier, asyncio.Task[None]]] = {}
         self._tasks = Tasks()

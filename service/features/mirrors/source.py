@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
+from tallymq.proto.broker_logic.filter_setters import inherited_filter
+from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.scanning import SCAN_BYTES_MAX, Batches
 from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX, WAIT_MS_MAX, check_items, check_name, check_range
 from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
@@ -13,14 +15,26 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import Draining
+from tallymq.service.core.read_marks import QueueId
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.features.mirrors.model import GROUPS_MAX, PAGE_BYTES_MAX, CopiedBatch, Page, Read, SourceTopic
+from tallymq.service.features.mirrors.model import (
+    GROUPS_MAX,
+    PAGE_BYTES_MAX,
+    CopiedBatch,
+    GroupFilter,
+    Page,
+    Read,
+    SourceTopic,
+)
+from tallymq.txn.consumption.group_options import options_of
 from tallymq.txn.model import bits
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Copy, Finished, Origin
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION
 from tallymq.txn.queries import lookup, mirror_groups, mirror_stream
 from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
+from tallymq.txn.queries.cross_shard import recorded_version
 from tallymq.txn.queries.mirror_stream import Span, Stream
 
 SPANS_MAX = 512
@@ -75,7 +89,8 @@ class MirrorSource:
                 finished += mirror_groups.finished(reading(shard.view), stream, group, cluster.name, page.checkpoints)
         queues = find_stream(shard, topic, request.queue).values()
         purged_until_ms = max((queue.purges.visible_ms for queue in queues if queue.purges), default=0)
-        return replace(page, finished=tuple(finished), purged_until_time_ms=purged_until_ms)
+        filters = tuple(_filters(shard, request))
+        return replace(page, finished=tuple(finished), purged_until_time_ms=purged_until_ms, filters=filters)
 
     async def _wait(self, stream: Stream, request: Read) -> None:
         offsets = {each.queue: each.offset for each in request.checkpoints}
@@ -88,6 +103,9 @@ class MirrorSource:
         await self._cluster.query_slice.pause()
         draft, stream = reading(shard.view), find_stream(shard, topic, request.queue)
         checkpoints, missed = mirror_stream.resume(draft, stream, request.checkpoints, shard.clock_ms)
+        for each in checkpoints.values():
+            # The target has stored everything before the checkpoints that it asks from.
+            self._cluster.read_marks.note(QueueId(topic.name, topic.topic_id, each.queue), 0, each.offset)
         spans = mirror_stream.spans_after(draft, stream, checkpoints, SPANS_MAX + 1)
         batches, passed = await self._load(shard, spans[:SPANS_MAX], request.record_bytes_max or PAGE_BYTES_MAX)
         for span in spans[:passed]:
@@ -123,6 +141,19 @@ class MirrorSource:
             copy = Copy(origin, source.instance, source.sequence, source.first_position + span.record)
             found.append(CopiedBatch(copy, records, crc32c))
         return found, len(spans)
+
+
+def _filters(shard: Shard, request: Read) -> Iterator[GroupFilter]:
+    """Yield the filters that the groups' consumers inherit. A consumer takes its own along when it fails over."""
+    if recorded_version(shard.view) < FILTER_SETTERS_VERSION:
+        # Changes have no times yet, so the target would keep its copy of a filter that is later removed here.
+        return
+    for group in request.groups:
+        if (info := lookup.group(shard.view, group)) is not None:
+            inherited = inherited_filter(info, request.topic)
+            time_ms = options_of(info, request.topic).inherited_filter_ms
+            if time_ms or inherited != Filter():
+                yield GroupFilter(group, inherited.tags, inherited.where, time_ms)
 
 
 def may_mirror(authorizer: Authorizer, principal: Principal, topic: str, groups: Sequence[str]) -> None:

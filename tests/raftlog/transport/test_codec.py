@@ -98,6 +98,8 @@ COMMANDS = [
     c.RetryNow("g", "t", 1, 2, 3, (1 << 63) - 1, 4),
     c.PutGroup("g", 1, 2, 3, 4, options=(GroupOptions("t", left_ms=1 << 40),), options_version=8),
     c.LeaveTopic("g", "t"),
+    c.UpdateGroup("g", GroupOptions("t", tags="a", filter_setter=2, inherited_filter_ms=1 << 40), ("tags",)),
+    c.DeleteGroup("g", leaves_mirrors=True),
     c.CopyDeparture("g", 9, (GroupOptions("t", left_ms=1 << 40),), 8),
     c.PutNode("n1", "n1:7070", "n1", 7071, "z"),
     c.PutNode("n1", "n1:7070", "n1", 7071, "z", nodes_max=16),
@@ -412,7 +414,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert {machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
     assert {machine_version([command]) for command in SHIPMENTS} == {13}
     assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == 14
-    assert machine_version(COMMANDS) == 19
+    assert machine_version(COMMANDS) == 20
     assert machine_version([c.RaiseVersion(8)]) == 8
 
 

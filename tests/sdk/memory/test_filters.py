@@ -6,6 +6,7 @@ import pytest
 
 from tallymq import AsyncTally, ConfigurationError, FilterConflict, IllegalFilter, Retry, Tally
 from tallymq.memory import Broker
+from tests.support.waiting import wait_for
 
 
 @pytest.fixture
@@ -40,7 +41,7 @@ def test_a_group_gets_what_matches_and_the_rest_counts_as_done(tally):
     assert tally.admin.describe_group("g").lag == 0
 
 
-def test_a_consumer_without_a_filter_gets_the_stored_one_and_a_star_clears_it(tally):
+def test_a_consumer_without_a_filter_gets_an_operators_and_a_star_clears_it(tally):
     tally.admin.create_group("g")
     assert tally.admin.update_group("g", topic="orders", tags="c").topic_options["orders"].tags == "c"
     publish(tally, range(6))
@@ -48,6 +49,32 @@ def test_a_consumer_without_a_filter_gets_the_stored_one_and_a_star_clears_it(ta
     publish(tally, range(6, 9))
     assert drain(tally.receive("orders", group="g", tags="*", limit=3)) == [6, 7, 8]
     assert not tally.admin.describe_group("g").group.topic_options
+
+
+def test_a_filter_that_was_removed_from_the_code_skips_nothing(tally):
+    publish(tally, range(3))
+    assert drain(tally.receive("orders", group="g", tags="c", limit=1)) == [2]
+    publish(tally, range(3, 6))
+    assert {3, 4, 5} <= {*drain(tally.receive("orders", group="g", idle_timeout_s=0.1))}
+    assert not tally.admin.describe_group("g").group.topic_options
+
+
+def test_a_consumer_with_a_filter_waits_for_one_without(broker, tally):
+    filtered = []
+    tally.consumer("orders", group="g", tags="a")(lambda message: filtered.append(int(message.body)))
+    tally.start()
+    with Tally(broker.url) as newer:
+        unfiltered = []
+        newer.consumer("orders", group="g")(lambda message: unfiltered.append(int(message.body)))
+        newer.start()
+        wait_for("both consumers", lambda: tally.admin.describe_group("g").consumers == 2)
+        publish(tally, range(6))
+        broker.wait_until_idle()
+        assert sorted(unfiltered) == [*range(6)]
+        assert tally.admin.describe_group("g").group.filter_setters == {"orders": "consumer"}
+    publish(tally, range(6, 9))
+    broker.wait_until_idle()
+    assert filtered == [6]
 
 
 async def test_a_filter_changes_only_once_no_live_consumer_states_it(broker):

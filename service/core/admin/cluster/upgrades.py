@@ -22,6 +22,7 @@ FEATURES_BY_VERSION = {
     17: "postponing, hourly rates and faster busy keys",
     18: "`group retry`, and turns between new and repeated messages",
     19: "`group leave`",
+    20: "filters that end with their consumers, mirrored filters, and the deletion of mirrored groups",
 }
 """What waits for each state machine version, in an operator's words."""
 

@@ -2,33 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import structlog
 
-from tallymq.proto.broker_logic.departures import Departure, Stake, plan_departure
+from tallymq.proto.broker_logic.departures import Departure, plan_departure
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.validation import check_name
-from tallymq.service.core.access.authorizer import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.groups.handlers import find_group
+from tallymq.service.core.admin.groups.readers import Readers
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.filter_claims import FilterClaims
-from tallymq.service.core.errors import Refused
-from tallymq.service.core.host import Shard
-from tallymq.service.core.messaging import Messaging
-from tallymq.service.core.queries.replica_queries import group_stakes, has_departed, shards_of
-from tallymq.service.core.queries.watching import poll_until, wait_until
-from tallymq.service.core.survey import CallsAt, ask_each
+from tallymq.service.core.queries.replica_queries import has_departed, shards_of
+from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import LeaveTopic
 from tallymq.txn.model.types import MACHINE_VERSION_19
 from tallymq.txn.queries import lookup
-
-ANSWER_S = 2.0
-"""How long a node has to say whether the group reads the topic there."""
-CLOSING_S = 0.5
-"""How long to wait for readers to go. The streams of a consumer that has just closed may still be open on a node."""
 
 log = structlog.get_logger("tallymq.service.core.admin.groups")
 
@@ -36,9 +26,9 @@ log = structlog.get_logger("tallymq.service.core.admin.groups")
 class DepartureAdmin:
     """The use case."""
 
-    def __init__(self, cluster: Cluster, at: CallsAt, filter_claims: FilterClaims) -> None:
+    def __init__(self, cluster: Cluster, readers: Readers, filter_claims: FilterClaims) -> None:
         self._cluster = cluster
-        self._at = at
+        self._readers = readers
         self._filter_claims = filter_claims
 
     async def leave_topic(self, principal: Principal, group: str, topic: str, *, dry_run: bool = False) -> Departure:
@@ -54,8 +44,8 @@ class DepartureAdmin:
         require_support(cluster, cluster.metadata, MACHINE_VERSION_19)
         # A deleted topic has no queues, but the group may still have options for it.
         found = cluster.find_topic(topic)
-        is_read = found is not None and not await poll_until(lambda: self._is_unread(group, found), CLOSING_S)
-        stakes = [] if found is None else await self._stakes(group, found)
+        is_read = found is not None and await self._readers.is_read(group, found)
+        stakes = [] if found is None else await self._readers.stakes(group, found)
         departure = plan_departure(info, topic, stakes, is_read=is_read)
         if dry_run or not departure.was_member:
             return departure
@@ -66,36 +56,6 @@ class DepartureAdmin:
         if found is not None:
             await self._until_departed(group, found)
         return departure
-
-    async def _is_unread(self, group: str, topic: TopicInfo) -> bool:
-        """Return whether no node has a reader. Raises Refused if a node that leads some of the queues is silent."""
-        cluster = self._cluster
-        leaders = {shard.leader for shard in shards_of(cluster, topic)}
-
-        async def is_read_on(node: str) -> bool:
-            try:
-                return bool(await self._at(node, ANSWER_S)(Messaging.is_reading, SYSTEM, group, topic.name))
-            except Refused as refused:
-                if node in leaders:
-                    # Without the leader's address: the caller must retry here.
-                    raise Refused(refused.name, refused.detail) from refused
-                # Every consumer that gets messages is known to a leader, so a node that is down need not block this.
-                return False
-
-        nodes = {cluster.node, *cluster.host.service_peers(), *filter(None, leaders)}
-        return not any(await asyncio.gather(*map(is_read_on, sorted(nodes))))
-
-    async def _stakes(self, group: str, topic: TopicInfo) -> list[Stake]:
-        """Ask each shard's leader, because a stale replica could miss a lease or a dead letter."""
-
-        async def stakes_on(shard: Shard) -> list[Stake]:
-            return await self._cluster.query_leader(group_stakes, shard, group, topic)
-
-        answers, errors = await ask_each(stakes_on, shards_of(self._cluster, topic))
-        if errors:
-            error = errors[min(errors)]
-            raise Refused(error.name, error.detail)
-        return [stake for stakes in answers.values() for stake in stakes]
 
     async def _until_departed(self, group: str, topic: TopicInfo) -> None:
         cluster = self._cluster

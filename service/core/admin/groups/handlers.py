@@ -10,6 +10,8 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
+from tallymq.proto.broker_logic.departures import require_unused
+from tallymq.proto.broker_logic.filter_setters import with_default_setters
 from tallymq.proto.broker_logic.group_options import check_update, hold_command
 from tallymq.proto.broker_logic.groups import (
     Group,
@@ -36,6 +38,7 @@ from tallymq.proto.broker_logic.validation import (
 from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.groups.dead_letters import check_deadline_s, check_overtaken, current_replicas
 from tallymq.service.core.admin.groups.group_lags import GroupLags
+from tallymq.service.core.admin.groups.readers import Readers
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.filter_claims import FilterClaims
@@ -54,12 +57,14 @@ from tallymq.service.core.queries.replica_queries import (
 )
 from tallymq.service.core.queries.watching import catch_up_followers, poll_until, wait_until
 from tallymq.service.core.tasks import wait_up_to
-from tallymq.service.core.upgrade import enable_version, require_version
+from tallymq.service.core.upgrade import enable_version, is_supported, require_version
 from tallymq.txn.consumption.group import default_group
+from tallymq.txn.metadata.mirror import following
 from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo, TopicInfo
 from tallymq.txn.model.commands import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy, UpdateGroup
+from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import DeadLettersDropped, Done
-from tallymq.txn.model.types import GroupOptions, Reset, TopicPolicy
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION, FilterSetter, GroupOptions, Reset, TopicPolicy
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup, resets
 
@@ -119,7 +124,10 @@ class DeadLetterDeletion:
 class GroupAdmin:
     """Consumer group use cases."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer, consumers: Consumers, lags: GroupLags) -> None:
+    def __init__(
+        self, cluster: Cluster, authorizer: Authorizer, consumers: Consumers, lags: GroupLags, readers: Readers
+    ) -> None:
+        self._readers = readers
         self._lags = lags
         self._cluster = cluster
         self._authorizer = authorizer
@@ -180,7 +188,7 @@ class GroupAdmin:
             async with self.filter_claims.changing(
                 name, topic, filter_after(lookup.group(metadata.view, name), update)
             ):
-                await self._cluster.require(metadata, update)
+                await self.filter_claims.store(update, FilterSetter.OPERATOR)
             changes = {option: getattr(update.options, option) for option in update.changed}
             log.info("group options changed", group=name, topic=topic, by=principal.name, **changes)
         if wanted:
@@ -243,22 +251,26 @@ class GroupAdmin:
     async def delete_group(self, principal: Principal, name: str) -> None:
         """Delete a group and return once no shard has any state of it. A repeated call waits for the same deletion.
 
-        Every consumer has a stream to every node, so this node, the metadata leader, knows all of them. A shard without
-        a leader blocks the deletion: the caller gets TIMED_OUT, and the deletion continues once the shard has a leader.
+        During an election the caller must retry, because the shard's consumers are unknown. A shard that has long had
+        no leader blocks the deletion: the caller gets TIMED_OUT, and the deletion continues once it has one.
         """
         check_name(name, "name")
         metadata = self._cluster.metadata
         await self._cluster.catch_up(metadata)
         if not await self._is_being_deleted(name):
             await find_group(self._cluster, name)
-            if count := self._consumers.count(name):
-                raise Refused(Error.GROUP_IN_USE, f"{name} has {count}")
-            command = DeleteGroup(name)
+            await self._require_unused(name)
+            mirrors = [each.name for each in following(reading(metadata.view), name)]
+            if mirrors:
+                await require_version(self._cluster, metadata, FILTER_SETTERS_VERSION)
+            command = DeleteGroup(name, leaves_mirrors=bool(mirrors))
             # Every node is a member of the metadata shard, so this also covers shards without a local replica.
             for shard in self._cluster.held():
                 self._cluster.require_known(shard, command)
             # The group existed a moment ago, so a rejection only means that a concurrent call deleted it.
             await self._cluster.ask(metadata, command)
+            if mirrors:
+                log.info("mirrors no longer follow a deleted group", group=name, mirrors=mirrors, by=principal.name)
         # Wait for the old state to go even if a group of the same name is created meanwhile.
         entry = lookup.group_record(metadata.view, name)
         if entry is not None:
@@ -326,6 +338,8 @@ class GroupAdmin:
     def _visible(self, principal: Principal, info: GroupInfo) -> GroupInfo:
         """Return a group without its settings and options for topics that the caller may not see."""
         shows = partial(self._authorizer.shows, principal, "topic")
+        if is_supported(self._cluster, self._cluster.metadata, FILTER_SETTERS_VERSION):
+            info = with_default_setters(info)
         return replace(
             info,
             policies=tuple(each for each in info.policies if shows(each.topic)),
@@ -409,6 +423,17 @@ class GroupAdmin:
         )
         queues |= {(info.topic, info.queue): (info, position) for each in others.values() for info, position in each}
         return [queues[key] for key in sorted(queues)], sorted({*missing, *also_missing})
+
+    async def _require_unused(self, name: str) -> None:
+        """Raise Refused GROUP_IN_USE while a group has consumers of any kind."""
+        # A subscriber has a stream to every node, but only the leaders of its queues know a poller.
+        if count := self._consumers.count(name):
+            raise Refused(Error.GROUP_IN_USE, f"{name} has {count}")
+        queues, _ = await self._positions(name)
+        for topic in filter(None, map(self._cluster.find_topic, sorted({queue.topic for queue, _ in queues}))):
+            if not topic.deleting:
+                is_read = await self._readers.is_read(name, topic)
+                require_unused(name, topic.name, await self._readers.available_stakes(name, topic), is_read=is_read)
 
     async def _is_being_deleted(self, name: str) -> bool:
         """Return whether the group was deleted and some shard still has state of it."""

@@ -7,9 +7,9 @@ from heapq import nsmallest
 
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.queries.replica_queries import group_pages
+from tallymq.txn.consumption.group_options import has_settings
 from tallymq.txn.consumption.provisional import held_topics
 from tallymq.txn.model.answers import GroupInfo
-from tallymq.txn.model.types import GroupOptions
 
 
 @dataclass(frozen=True, order=True)
@@ -45,8 +45,7 @@ class UnprotectedScan:
 
     def _expected_topics(self, info: GroupInfo) -> set[str]:
         """Return the topics on which only a position protects a group. The empty name stands for any topic."""
-        # The record that a group has left a topic is no setting for it.
-        settings = [each for each in info.options if each != GroupOptions(each.topic, left_ms=each.left_ms)]
+        settings = filter(has_settings, info.options)
         named = {policy.topic for policy in info.policies} | {each.topic for each in settings if each.topic}
         if not named:
             return {""}

@@ -9,7 +9,7 @@ from tallymq.proto.messaging_pb2 import PublishRequest
 from tallymq.raftlog.errors import DiskFull
 from tallymq.raftlog.node.shard import Accepts, is_admitted
 from tallymq.service.core.access.authorizer import SYSTEM
-from tallymq.service.core.admin.groups import departures
+from tallymq.service.core.admin.groups import readers
 from tallymq.service.core.consume import consumers
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.queries.topic_groups import groups_of
@@ -40,7 +40,7 @@ QUEUES = 4
 
 @pytest.fixture(autouse=True)
 def no_wait_for_closing_streams(monkeypatch):
-    monkeypatch.setattr(departures, "CLOSING_S", 0)
+    monkeypatch.setattr(readers, "CLOSING_S", 0)
 
 
 @pytest.fixture

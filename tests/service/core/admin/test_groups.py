@@ -13,12 +13,15 @@ from msgspec.structs import replace
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.groups import GroupSettings
 from tallymq.raftlog.errors import DiskFull
+from tallymq.service.core import leaderless
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.cluster import nodes as admin_nodes
+from tallymq.service.core.admin.groups import readers
+from tallymq.service.core.consume import consumers
 from tallymq.service.core.queries import replica_queries
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.txn.model import keys
-from tallymq.txn.model.commands import Command, DropGroup, EnsureQueue, PutGroup
+from tallymq.txn.model.commands import Command, CommitOffset, DropGroup, EnsureQueue, PutGroup
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED
 from tallymq.txn.queries import cross_shard, lookup
@@ -30,6 +33,20 @@ A, M = admin_pb2, messaging_pb2
 TOPIC, GROUP, QUEUES = "transfers", "bank-b", 4
 Propose = Callable[[Command, Sequence[bytes]], "asyncio.Future[Result]"]
 SETTINGS = PutGroup(GROUP, 16, 30_000, 1_000, 300_000)
+
+
+@pytest.fixture(autouse=True)
+def pollers_leave_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(readers, "CLOSING_S", 0)
+    monkeypatch.setattr(consumers, "POLLER_LIVE_S", 0)
+
+
+async def publish_and_fail(node: Running) -> None:
+    """Leave the group with a message on every queue that waits for its retry, and without leases."""
+    for given in await publish_and_fetch(node):
+        place = {"topic": TOPIC, "queue": given.queue, "lease": given.lease, "count": 1}
+        request = M.NegativeAcknowledgeRequest(consumer_group=GROUP, ranges=[place], delay_ms=3_600_000)
+        await node.messaging.NegativeAcknowledge(request, timeout=SECONDS)
 
 
 async def publish_and_fetch(node: Running) -> list[messaging_pb2.Delivery]:
@@ -70,7 +87,7 @@ def held(node: Running) -> list[int]:
 
 async def test_a_deleted_group_leaves_no_state(node: Running) -> None:
     await node.create_topic(TOPIC, QUEUES)
-    await publish_and_fetch(node)
+    await publish_and_fail(node)
     assert held(node) == [1] * QUEUES
     await delete(node)
     assert held(node) == [0] * QUEUES
@@ -162,9 +179,37 @@ async def test_a_group_with_consumers_is_not_deleted(instant: Running) -> None:
     await delete(instant)
 
 
-async def test_a_leaderless_shard_only_delays_a_deletion(instant: Running) -> None:
+async def test_a_group_is_not_deleted_between_two_polls(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    await instant.create_topic(TOPIC, QUEUES)
+    await publish_and_fail(instant)
+    monkeypatch.setattr(consumers, "POLLER_LIVE_S", 3_600)
+    assert await refused(instant) == "GROUP_IN_USE"
+    await instant.admin.DeleteTopic(A.DeleteTopicRequest(name=TOPIC), timeout=SECONDS)
+    await delete(instant)
+
+
+async def test_a_group_is_not_deleted_until_its_leases_have_run_out(instant: Running) -> None:
     await instant.create_topic(TOPIC, QUEUES)
     await publish_and_fetch(instant)
+    assert await refused(instant) == "GROUP_IN_USE"
+    # No timer fires, as on a full disk.
+    later_ms = instant.host.now_ms() + 60_000
+    instant.host.now_ms = lambda: later_ms
+    await delete(instant)
+
+
+async def test_a_group_that_consumes_by_offsets_is_not_deleted(instant: Running) -> None:
+    route = await instant.create_topic(TOPIC, QUEUES)
+    await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP), timeout=SECONDS)
+    topic_id = instant.node.parts.cluster.topic(TOPIC).topic_id
+    await instant.host.shards[route.queue_shards[0]].propose(CommitOffset(GROUP, TOPIC, topic_id, 0, 0))
+    assert await refused(instant) == "GROUP_IN_USE"
+
+
+async def test_a_leaderless_shard_only_delays_a_deletion(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leaderless, "ELECTION_WAIT_MS", 0)
+    await instant.create_topic(TOPIC, QUEUES)
+    await publish_and_fail(instant)
     instant.host.lead(2, "")
     deleting = [asyncio.ensure_future(delete(instant)) for _ in range(5)]
     await until(lambda: sum(held(instant)) == 1)
@@ -176,10 +221,13 @@ async def test_a_leaderless_shard_only_delays_a_deletion(instant: Running) -> No
     assert held(instant) == [0] * QUEUES
 
 
-async def test_a_group_recreated_during_its_deletion_gets_all_messages(instant: Running) -> None:
+async def test_a_group_recreated_during_its_deletion_gets_all_messages(
+    instant: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """No later publish is needed to wake the consumer."""
+    monkeypatch.setattr(leaderless, "ELECTION_WAIT_MS", 0)
     await instant.create_topic(TOPIC, QUEUES)
-    await publish_and_fetch(instant)
+    await publish_and_fail(instant)
     instant.host.lead(2, "")
     deleting = asyncio.ensure_future(delete(instant))
     await until(lambda: sum(held(instant)) == 1)
@@ -195,7 +243,7 @@ async def test_a_group_recreated_during_its_deletion_gets_all_messages(instant: 
 
 async def test_a_full_disk_does_not_block_a_deletion(instant: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     await instant.create_topic(TOPIC, QUEUES)
-    await publish_and_fetch(instant)
+    await publish_and_fail(instant)
     for shard in instant.host.shards.values():
         monkeypatch.setattr(shard, "propose", partial(propose_on_full_disk, shard.propose))
     asking = asyncio.ensure_future(instant.admin.CreateTopic(A.CreateTopicRequest(name="pending"), timeout=SECONDS))
@@ -212,7 +260,7 @@ def propose_on_full_disk(plain: Propose, command: Command, bodies: Sequence[byte
 
 async def test_a_node_that_is_down_does_not_block_a_deletion(leader: Running) -> None:
     await leader.create_topic(TOPIC, QUEUES)
-    await publish_and_fetch(leader)
+    await publish_and_fail(leader)
     shards = leader.host.shards.values()
     await until(
         lambda: all(cross_shard.recorded_version(shard.view) >= STATE_MACHINE_VERSION_RECORDED for shard in shards)

@@ -23,7 +23,7 @@ CHANGES = {
     *("create_tenant", "update_tenant", "delete_tenant", "update_user_quotas", "update_default_quotas"),
     *("suspend_user", "resume_user"),
     *("create_user", "delete_user", "add_key", "delete_key", "add_grants", "remove_grants", "set_auth_mode"),
-    *("recover_administrator", "claim_filter", "hold_filter"),
+    *("recover_administrator", "claim_filter", "hold_filter", "release_filter", "copy_filter"),
 }
 OMITTED = {
     "excluded",
@@ -31,7 +31,7 @@ OMITTED = {
     *("token", "certificate_request", "format_version", "format_version_max", "has_joined", "machine_version"),
     *("topic_id", "offsets", "caller_time_ms"),
     *("dry_run", "request_id", "after", "limit", "redrive", "digest", "created_ms", "secret", "sealed_secret"),
-    *("owner", "is_orphaned", "holds_messages", "left_ms", "is_idle"),
+    *("owner", "is_orphaned", "holds_messages", "left_ms", "is_idle", "filter_setter", "inherited_filter_ms"),
 }
 
 

@@ -8,9 +8,12 @@ import pytest
 from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.broker_logic import scanning
-from tallymq.service.core.consume import filter_claims, filter_holds
+from tallymq.service.core.consume import consumers, delivery, filter_claims, filter_holds
+from tallymq.txn.model.commands import RaiseVersion
+from tallymq.txn.model.types import MACHINE_VERSION_19
 from tallymq.txn.queries import lookup
 from tests.service.core.simple.calls import ack, create_topic, message, receive, receive_all, send
+from tests.support.service.bootstrapped import MEMBERS, settle
 from tests.support.service.running import SECONDS, batch, error_info, running
 from tests.support.waiting import until
 
@@ -78,7 +81,7 @@ async def test_a_skipped_message_does_not_block_its_key(node):
         await ack(node.simple, *found)
 
 
-async def test_a_subscriber_keeps_its_filter_until_it_leaves_and_one_without_follows_it(node):
+async def test_a_subscriber_keeps_its_filter_until_it_leaves_and_one_without_follows_an_operator(node):
     await publish(node, "ab")
     first = await subscribe(node, tags="b")
     assert numbers((await first.read()).delivery.records.records) == [1]
@@ -91,7 +94,7 @@ async def test_a_subscriber_keeps_its_filter_until_it_leaves_and_one_without_fol
     assert await first.read() is grpc.aio.EOF
     plain = await subscribe(node)
     await publish(node, "acb")
-    assert numbers((await plain.read()).delivery.records.records) == [2]
+    assert numbers((await plain.read()).delivery.records.records) == [0, 1, 2]
     await node.admin.UpdateGroup(update, timeout=SECONDS)
     await publish(node, "bcb")
     assert numbers((await plain.read()).delivery.records.records) == [1]
@@ -107,9 +110,126 @@ async def test_a_poller_keeps_its_filter_between_polls_and_loses_it_later(node, 
     assert numbers(await receive_all(node.simple, 1, tags="b")) == [1]
 
 
+async def set_filter(node, tags):
+    request = admin_pb2.UpdateGroupRequest(name="readers", topic="orders", options={"tags": tags}, create=True)
+    await node.admin.UpdateGroup(request, timeout=SECONDS)
+
+
+async def stored_filters(node):
+    group = (await node.admin.GetGroup(admin_pb2.GetGroupRequest(name="readers"), timeout=SECONDS)).group
+    return [(each.options.tags, each.filter_setter) for each in group.topic_options]
+
+
+def stored_options(node):
+    (options,) = lookup.group(node.host.shards[0].view, "readers").options
+    return options
+
+
+async def close(stream):
+    await stream.done_writing()
+    assert await stream.read() is grpc.aio.EOF
+
+
+async def started_with_filter(node):
+    """Return a subscription that has set the filter `b`."""
+    await publish(node, "b")
+    stream = await subscribe(node, tags="b")
+    await stream.read()
+    return stream
+
+
+async def test_a_filter_that_was_removed_from_a_poller_skips_nothing_and_ends(node, monkeypatch):
+    monkeypatch.setattr(filter_holds, "RELEASE_S", 0.01)
+    await close(await started_with_filter(node))
+    await publish(node, "ab")
+    assert numbers(await receive_all(node.simple, 2)) == [0, 1]
+    while await stored_filters(node):
+        await receive(node.simple)
+
+
+async def test_a_rolling_deployment_neither_skips_nor_changes_the_filter(node):
+    old = await started_with_filter(node)
+    version = lookup.group(node.host.shards[0].view, "readers").options_version
+    for _ in range(3):
+        # The new version is between two polls, and the old one has credit.
+        await receive(node.simple)
+        await publish(node, "ab")
+        assert numbers(await receive_all(node.simple, 2)) == [0, 1]
+    assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_CONSUMER)]
+    assert lookup.group(node.host.shards[0].view, "readers").options_version == version
+    await close(old)
+
+
+async def test_an_added_filter_applies_once_the_consumers_without_it_have_left(node, monkeypatch):
+    monkeypatch.setattr(delivery, "RECHECK_S", 0.01)
+    await publish(node, "a")
+    old = await subscribe(node)
+    await old.read()
+    new = await subscribe(node, tags="b")
+    await until(lambda: node.node.parts.data.consumers.count() == 2)
+    for _ in range(2):
+        await publish(node, "ab")
+        assert numbers((await old.read()).delivery.records.records) == [0, 1]
+    await close(old)
+    await publish(node, "ab")
+    assert numbers((await new.read()).delivery.records.records) == [1]
+    new.cancel()
+
+
+async def test_a_consumer_with_a_filter_resumes_once_a_poller_without_it_has_stopped(node, monkeypatch):
+    monkeypatch.setattr(delivery, "RECHECK_S", 0.01)
+    monkeypatch.setattr(filter_holds, "POLLER_LIVE_S", 0.1)
+    stream = await started_with_filter(node)
+    await receive(node.simple)
+    await publish(node, "ab")
+    assert numbers((await stream.read()).delivery.records.records) == [1]
+    stream.cancel()
+
+
+async def test_a_poller_that_has_met_no_filter_does_not_delay_a_successor_with_one(node, monkeypatch):
+    monkeypatch.setattr(filter_holds, "POLLER_LIVE_S", 3_600)
+    await receive(node.simple)
+    await publish(node, "ab")
+    assert numbers(await receive_all(node.simple, 1, tags="b")) == [1]
+
+
+@pytest.mark.parametrize("is_first", [True, False], ids=["set first", "taken over"])
+async def test_an_operators_filter_is_inherited_although_a_consumer_states_it_too(node, is_first):
+    if is_first:
+        await set_filter(node, "b")
+    stream = await started_with_filter(node)
+    if not is_first:
+        await set_filter(node, "b")
+    await close(stream)
+    await publish(node, "ab")
+    assert numbers(await receive_all(node.simple, 1)) == [1]
+    assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_OPERATOR)]
+
+
+@pytest.mark.parametrize("is_stated", [True, False], ids=["a consumer's", "an operator's"])
+async def test_a_filter_from_a_held_upgrade_is_an_operators_until_a_consumer_states_it(
+    tmp_path, monkeypatch, is_stated
+):
+    monkeypatch.setattr(filter_claims, "HOLD_S", 0.02)
+    async with running(tmp_path, instant=True, members=MEMBERS, hold_upgrades="true") as node:
+        await settle(node)
+        await node.host.shards[0].propose(RaiseVersion(MACHINE_VERSION_19))
+        await create_topic(node.admin, queue_count=2)
+        await (receive(node.simple, tags="b") if is_stated else set_filter(node, "b"))
+        await publish(node, "ab")
+        assert numbers(await receive_all(node.simple, 1)) == [1]
+        assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_UNKNOWN)]
+        await node.admin.FinishUpgrade(admin_pb2.FinishUpgradeRequest())
+        if is_stated:
+            await until(lambda: stored_options(node).filter_setter)
+        setter = admin_pb2.FILTER_SETTER_CONSUMER if is_stated else admin_pb2.FILTER_SETTER_OPERATOR
+        assert await stored_filters(node) == [("b", setter)]
+
+
 @pytest.mark.parametrize("deleted", ["group", "topic and group"])
 async def test_a_poller_that_has_stopped_does_not_recreate_its_deleted_group(node, monkeypatch, deleted):
     monkeypatch.setattr(filter_holds, "POLLER_LIVE_S", 3_600)
+    monkeypatch.setattr(consumers, "POLLER_LIVE_S", 0)
     monkeypatch.setattr(filter_claims, "HOLD_S", 0.05)
     holds = node.node.parts.core.forwarding.filter_holds
     await receive(node.simple, tags="a")

@@ -1,9 +1,9 @@
-"""Filters and broadcasts on three nodes and a gateway, while leaders die."""
+"""Filters, pollers and broadcasts on three nodes and a gateway, also while leaders die."""
 
 import grpc
 import pytest
 
-from tallymq import FilterConflict, OutcomeUnknown, Tally, Unavailable
+from tallymq import FilterConflict, GroupInUse, OutcomeUnknown, Tally, Unavailable
 from tallymq.proto import broker_pb2, broker_pb2_grpc
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster
@@ -68,3 +68,46 @@ def test_an_outage_does_not_end_an_idle_broadcast_loop_as_if_the_topic_were_empt
             with pytest.raises((Unavailable, OutcomeUnknown)):
                 next(receiver)
             cluster.nodes[0].thaw()
+
+
+@pytest.mark.soak
+def test_a_polling_group_is_not_deleted_whichever_node_leads_its_queue(tmp_path):
+    with Cluster.create(tmp_path, settings=SETTINGS, tls=False) as cluster:
+        cluster.start()
+        with Tally(cluster.url) as tally:
+            for number, node in enumerate(cluster.nodes * 2):
+                name = f"mail-{number}"
+                cluster.create_topic(name, 1)
+                with grpc.insecure_channel(node.client_address) as channel:
+                    request = broker_pb2.ReceiveRequest(topic=name, consumer_group=name, wait_ms=200)
+                    broker_pb2_grpc.BrokerStub(channel).Receive(request, timeout=SECONDS)
+                with pytest.raises(GroupInUse):
+                    tally.admin.delete_group(name)
+
+
+@pytest.mark.soak
+def test_a_deployment_that_removes_a_filter_skips_nothing_on_any_node(tmp_path):
+    with Cluster.create(tmp_path, settings=SETTINGS, tls=False) as cluster:
+        cluster.start()
+        cluster.create_topic("orders", 6)
+        handled = set()
+        with Tally(cluster.url) as new:
+            with Tally(cluster.url) as old:
+                old.consumer("orders", group="g", tags="a")(lambda each: None)
+                old.start()
+                new.consumer("orders", group="g")(lambda each: handled.add(int(each.body)))
+                new.start()
+
+                def has_reached_every_queue():
+                    publish(new, {*range(1, 80, 2)} - handled)
+                    return len(handled) == 40
+
+                wait_for("the new version's streams", has_reached_every_queue)
+                publish(new, range(80, 120))
+                wait_for("the messages of the overlap", lambda: len(handled) == 80)
+
+            def is_filter_gone():
+                publish(new, [41])
+                return not new.admin.describe_group("g").group.topic_options
+
+            wait_for("the filter's end", is_filter_gone)

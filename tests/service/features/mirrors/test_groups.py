@@ -1,10 +1,12 @@
-"""A consumer group under mirrors in both directions: its departure from a topic, its return, and its first start."""
+"""A consumer group under mirrors in both directions: its departure, return, deletion, filter and first start."""
 
 import pytest
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.messaging_pb2 import PublishRequest
-from tallymq.service.core.admin.groups import departures
+from tallymq.proto.broker_logic.filter_setters import inherited_filter
+from tallymq.proto.messaging_pb2 import ClaimFilterRequest, PublishRequest
+from tallymq.service.core.admin.groups import readers
+from tallymq.service.core.consume import filter_claims
 from tallymq.service.features.mirrors import FEATURE, copier
 from tallymq.txn.model.commands import Acknowledge, JoinGroup, Lease, LeasedRange
 from tallymq.txn.queries import lookup
@@ -52,6 +54,13 @@ class Site:
     async def delete_group(self):
         await self.admin.DeleteGroup(pb.DeleteGroupRequest(name="g"), timeout=SECONDS)
 
+    async def set_filter(self, tags):
+        request = pb.UpdateGroupRequest(name="g", topic="t", options={"tags": tags})
+        await self.admin.UpdateGroup(request, timeout=SECONDS)
+
+    def filter(self):
+        return inherited_filter(lookup.group(self.shard().view, "g"), "t").tags
+
     async def is_unstarted(self):
         (queue,) = (await self.admin.GetGroup(pb.GetGroupRequest(name="g"), timeout=SECONDS)).group.queues
         return queue.unstarted
@@ -78,7 +87,8 @@ async def exchange_positions(*sites):
 async def sites(tmp_path, monkeypatch):
     monkeypatch.setattr(copier, "GROUPS_S", 0)
     monkeypatch.setattr(copier, "IDLE_S", 0.05)
-    monkeypatch.setattr(departures, "CLOSING_S", 0)
+    monkeypatch.setattr(filter_claims, "RESERVED_S", 0)
+    monkeypatch.setattr(readers, "CLOSING_S", 0)
     async with (
         running(tmp_path / "paris", instant=True, cluster="paris") as first,
         running(tmp_path / "tokyo", instant=True, cluster="tokyo") as second,
@@ -117,22 +127,34 @@ async def test_a_group_stays_off_a_topic_that_it_has_left(sites, order):
 
 
 @pytest.mark.usefixtures("consumed")
-async def test_a_deleted_group_returns_while_it_has_a_position_at_the_other_site(sites):
-    paris, _ = sites
-    await paris.delete_group()
-    await until(lambda: paris.offset() == 1)
-
-
-@pytest.mark.usefixtures("consumed")
-async def test_a_group_stays_deleted_once_it_has_left_at_both_sites(sites):
-    for site in sites:
-        await site.leave()
-    await exchange_positions(*sites)
+async def test_a_deleted_group_stays_deleted(sites):
     for site in sites:
         await site.delete_group()
         await exchange_positions(*sites)
-    for site in sites:
         assert lookup.group(site.cluster.metadata.view, "g") is None
+    paris, _ = sites
+    assert not (await paris.admin.GetMirror(pb.GetMirrorRequest(name="m"), timeout=SECONDS)).mirror.groups
+
+
+@pytest.mark.usefixtures("consumed")
+async def test_the_latest_change_of_a_filter_reaches_both_sites(sites):
+    paris, tokyo = sites
+    for site, tags in (paris, "paid"), (tokyo, "refunded"), (paris, ""):
+        await site.set_filter(tags)
+        await exchange_positions(*sites)
+        assert [paris.filter(), tokyo.filter()] == [tags, tags]
+
+
+@pytest.mark.usefixtures("consumed")
+async def test_a_consumers_filter_is_not_copied_and_ends_the_copy_of_an_operators(sites):
+    paris, tokyo = sites
+    await paris.set_filter("paid")
+    await until(lambda: tokyo.filter() == "paid")
+    claim = ClaimFilterRequest(consumer_group="g", topic="t", tags="refunded")
+    await paris.node.messaging.ClaimFilter(claim, timeout=SECONDS)
+    await exchange_positions(*sites)
+    assert [each.tags for each in lookup.group(tokyo.shard().view, "g").options] == [""]
+    assert [each.tags for each in lookup.group(paris.shard().view, "g").options] == ["refunded"]
 
 
 @pytest.mark.usefixtures("consumed")

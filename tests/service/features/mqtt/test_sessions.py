@@ -12,7 +12,7 @@ import pytest
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
-from tallymq.service.core.admin.groups import departures
+from tallymq.service.core.admin.groups import readers
 from tallymq.service.core.consume import consumers
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
@@ -467,7 +467,7 @@ async def test_a_page_of_another_site_needs_a_credential(world):
 
 
 async def test_a_shared_group_leaves_its_topic_once_it_has_no_member_and_then_returns_at_the_end(world, monkeypatch):
-    monkeypatch.setattr(departures, "CLOSING_S", 0)
+    monkeypatch.setattr(readers, "CLOSING_S", 0)
     leave = partial(world.admin.groups.leave_topic, SYSTEM, shared_group(Principal(), "g", "t/a"), "t")
     member = await world.subscriber("$share/g/t/a")
     await until(lambda: world.node.parts.data.consumers.is_reading(shared_group(Principal(), "g", "t/a"), "t"))
@@ -475,7 +475,7 @@ async def test_a_shared_group_leaves_its_topic_once_it_has_no_member_and_then_re
         await leave()
     await member.leave()
     monkeypatch.setattr(consumers, "POLLER_LIVE_S", 0)
-    monkeypatch.setattr(departures, "CLOSING_S", SECONDS)
+    monkeypatch.setattr(readers, "CLOSING_S", SECONDS)
     await leave()
 
     await world.send("t/a", b"missed")

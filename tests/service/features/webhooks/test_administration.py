@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from tallymq.service.config.settings import SettingsError
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
-from tallymq.service.core.admin.groups import departures
+from tallymq.service.core.admin.groups import readers
 from tallymq.service.core.consume import consumers
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets
@@ -237,7 +237,7 @@ async def test_a_gateway_without_a_certificate_gets_no_secrets(hooks, receiver):
 
 
 async def test_a_group_leaves_its_topic_only_once_its_webhook_is_deleted(hooks, monkeypatch):
-    monkeypatch.setattr(departures, "CLOSING_S", 0)
+    monkeypatch.setattr(readers, "CLOSING_S", 0)
     await hooks.create()
     await hooks.publish(1)
     await hooks.until_settled()
@@ -246,6 +246,6 @@ async def test_a_group_leaves_its_topic_only_once_its_webhook_is_deleted(hooks, 
 
     await hooks.admin.webhooks.delete_webhook(SYSTEM, "billing")
     monkeypatch.setattr(consumers, "POLLER_LIVE_S", 0)
-    monkeypatch.setattr(departures, "CLOSING_S", SECONDS)
+    monkeypatch.setattr(readers, "CLOSING_S", SECONDS)
     await hooks.admin.groups.leave_topic(SYSTEM, "billing", "orders")
     assert (await hooks.admin.groups.get_group(SYSTEM, "billing")).queues == []

@@ -3,8 +3,9 @@
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.types import MACHINE_VERSION_19
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION, MACHINE_VERSION_19
 from tests.simulator.swarm.actions.client import Client, action
+from tests.simulator.swarm.deliveries import FILTERED
 
 
 def settings(client: Client) -> dict[str, int]:
@@ -40,9 +41,26 @@ async def pause_group(client: Client) -> None:
     await client.admin("UpdateGroup", name=name, options={"paused": False})
 
 
-@action("deletion", 0.5, c.DeleteGroup, c.DropGroup)
+@action("filters", 0.5, c.UpdateGroup)
+async def take_over_filter(client: Client) -> None:
+    """Set the filter that the consumers state, which makes it an operator's."""
+    await client.admin("UpdateGroup", name=FILTERED, topic=client.topic(), options={"tags": FILTERED})
+
+
+@action("deletion", 0.2, c.DeleteGroup, c.DropGroup)
 async def delete_group(client: Client) -> None:
-    await client.admin("DeleteGroup", name=client.group())
+    """The group "late" has no consumers. The others are usually refused."""
+    await client.admin("DeleteGroup", name=client.group() if client.maybe() else "late")
+
+
+@action("deletion", 0.5, c.DeleteGroup, c.DropGroup)
+async def delete_and_return(client: Client) -> None:
+    """Skip the check for consumers, as if they had returned just after it."""
+    leaves_mirrors = client.maybe(0.3)
+    if leaves_mirrors:
+        cluster = client.parts.cluster
+        await require_version(cluster, cluster.metadata, FILTER_SETTERS_VERSION)
+    await client.propose(c.DeleteGroup(client.group(), leaves_mirrors))
 
 
 @action("deletion", 2, c.ForgetGroups)

@@ -1,0 +1,77 @@
+"""Who set a group's filter, and which filter a consumer that states none inherits. For the server and `memory://`."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from tallymq.proto.broker_logic.filters import Filter, is_same
+from tallymq.proto.broker_logic.scanning import filter_after, group_filter
+from tallymq.txn.consumption.group_options import has_consumers_filter, options_of
+from tallymq.txn.model.answers import GroupInfo
+from tallymq.txn.model.commands import UpdateGroup
+from tallymq.txn.model.types import FilterSetter, GroupOptions
+
+
+def inherited_filter(info: GroupInfo | None, topic: str) -> Filter:
+    """Return the filter that applies to a consumer that states none."""
+    return Filter() if has_consumers_filter(info, topic) else group_filter(info, topic)
+
+
+def lacks_setter(info: GroupInfo | None, topic: str) -> bool:
+    """Return whether a group has a filter from before setters were stored.
+
+    It counts as an operator's until a consumer states it. Otherwise it would outlast its removal from that consumer.
+    """
+    return _lacks_setter(_options(info, topic))
+
+
+def with_default_setters(info: GroupInfo) -> GroupInfo:
+    """Return a group as clients see it, with an operator as the setter of each filter that lacks one."""
+    options = tuple(
+        replace(each, filter_setter=FilterSetter.OPERATOR.value) if _lacks_setter(each) else each
+        for each in info.options
+    )
+    return replace(info, options=options)
+
+
+def with_setter(info: GroupInfo | None, update: UpdateGroup, setter: FilterSetter, now_ms: int) -> UpdateGroup:
+    """Return an update that also stores who has set the filter, if it sets one."""
+    if {"tags", "where"}.isdisjoint(update.changed):
+        return update
+    topic = update.options.topic
+    wanted = filter_after(info, update)
+    inherited = wanted if setter == FilterSetter.OPERATOR else Filter()
+    time_ms = _options(info, topic).inherited_filter_ms
+    if inherited != inherited_filter(info, topic):
+        # The previous time may come from a site whose clock is ahead.
+        time_ms = max(now_ms, time_ms + 1)
+    return _recording(update, wanted, setter, time_ms)
+
+
+def mirrored_update(info: GroupInfo | None, update: UpdateGroup, time_ms: int) -> UpdateGroup | None:
+    """Return the update for a filter that a mirror's source set at `time_ms`, or None if the group keeps its own."""
+    topic = update.options.topic
+    wanted = filter_after(info, update)
+    current = group_filter(info, topic)
+    own_ms = _options(info, topic).inherited_filter_ms
+    if has_consumers_filter(info, topic) and not is_same(wanted, current):
+        # This site's consumers have asked for their filter.
+        return None
+    is_first = not own_ms and current == Filter() and wanted != Filter()
+    if time_ms > own_ms or is_first:
+        return _recording(update, wanted, FilterSetter.OPERATOR, time_ms)
+    return None
+
+
+def _lacks_setter(options: GroupOptions) -> bool:
+    return bool(options.tags or options.where) and options.filter_setter == FilterSetter.UNKNOWN
+
+
+def _recording(update: UpdateGroup, wanted: Filter, setter: FilterSetter, time_ms: int) -> UpdateGroup:
+    stored = FilterSetter.UNKNOWN if wanted == Filter() else setter
+    options = replace(update.options, filter_setter=stored.value, inherited_filter_ms=time_ms)
+    return UpdateGroup(update.name, options, (*update.changed, "filter_setter", "inherited_filter_ms"))
+
+
+def _options(info: GroupInfo | None, topic: str) -> GroupOptions:
+    return GroupOptions(topic) if info is None else options_of(info, topic)
