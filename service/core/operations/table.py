@@ -116,6 +116,9 @@ OPERATIONS = Table({
     FilterClaims: (
         Operation("claim_filter", FilterClaims.claim_filter, METADATA, consume, retry=True, audit=_SET_FILTER),
         Operation("hold_filter", FilterClaims.hold_filter, METADATA, consume, retry=True, audit=_SET_FILTER),
+        Operation("release_filter", FilterClaims.release_filter, METADATA, consume, retry=True, audit=_SET_FILTER),
+        Operation("copy_filter", FilterClaims.copy_filter, METADATA, may(ADMINISTER, "consumer_group", "group"),
+                  retry=True, audit=_SET_FILTER),
     ),
     QueueReads: (
         Operation("start_offsets", QueueReads.start_offsets, SHARD, may(CONSUME, "topic", "options.topic"), retry=True),
