@@ -255,7 +255,7 @@ class SubscribeOptions(TypedDict, total=False):
         prefetch: The most unacknowledged messages to hold from a node, 1 to 65,536. By default this follows the
             program's speed.
         tags: The group gets only messages with one of these tags: "paid || refunded", or "*" for any. With `where`,
-            this replaces the group's filter on the topic; without either, the stored filter applies. Starting raises
+            this replaces the group's filter on the topic; without either, only an operator's applies. Starting raises
             `FilterConflict` while a live consumer of the group has another filter, and `IllegalFilter` for bad syntax.
         where: The group gets only messages whose headers meet this SQL-92 condition: "region = 'eu' AND amount > 100".
         broadcast: Get every message, by default from the start of this consumer on, without a group. Nothing is
