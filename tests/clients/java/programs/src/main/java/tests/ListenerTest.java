@@ -83,22 +83,26 @@ class ListenerTest {
     }
 
     static class Tagged {
+        static volatile boolean hasReceived;
+
         @TallyListener(topic = "${topic}", tags = "${tags}")
-        void receive(String body) {}
+        void receive(String body) {
+            hasReceived = true;
+        }
     }
 
     @AnyPlatform
     @Test
-    void aChangeOfTagsIsExplained() throws Exception {
-        try (var logs = new Logs();
-                App old = new App("tags=paid").start(Tagged.class)) {
+    void aChangeOfTagsIsExplainedAndRemovedTagsSkipNothing() throws Exception {
+        try (App old = new App("tags=paid").start(Tagged.class)) {
             String topic = "topic=" + old.name;
             String service = "tallymq.service=" + old.name;
             assertThatThrownBy(() -> new App(topic, service, "tags=paid || refunded").start(Tagged.class))
                     .hasStackTraceContaining("FILTER_CONFLICT")
                     .hasStackTraceContaining("set tallymq.fail-fast=false");
             try (App untagged = new App(topic, service, "tags=").start(Tagged.class)) {
-                App.await("the warning", () -> logs.has(old.name, "stored filter", "'paid'"));
+                untagged.send(old.message("A").withTag("refunded"));
+                App.await("the refund", () -> Tagged.hasReceived);
             }
         }
     }
