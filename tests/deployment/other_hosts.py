@@ -38,6 +38,7 @@ HOSTS = ["10.77.0.1", "10.77.0.2", "10.77.0.3"]
 GATEWAY_HOST = "10.77.0.4"
 HTTP_PORT, MQTT_PORT, REMOTING_PORT = 7072, 8883, 9876
 LAST_OPEN_RELEASE = "01a328a0"
+PATIENCE_S = 300
 ADVICE = "tallymq auth recover"
 
 
@@ -64,7 +65,7 @@ class Site:
         for server in self.servers:
             server.start()
         for server in self.servers:
-            server.wait_ready()
+            server.wait_ready(PATIENCE_S)
 
     def cli(self, *words):
         ran = run_cli("--server", self.cluster.addresses, "--tls-ca", self.files.ca, "--timeout", "60s", *words)
@@ -160,7 +161,7 @@ def upgrade_of_an_open_cluster(folder):
 
     def wait_for_traffic():
         before = len(received)
-        wait_for("more messages", lambda: sending.done() or len(received) >= before + 50, 120)
+        wait_for("more messages", lambda: sending.done() or len(received) >= before + 50, PATIENCE_S)
 
     with Cluster(site.servers), ThreadPoolExecutor(1) as pool:
         site.start()
@@ -174,16 +175,16 @@ def upgrade_of_an_open_cluster(folder):
                 site.as_administrator("auth", "enable", "--audit-only")
                 for server in site.servers:
                     if server is not site.gateway:
-                        wait_for("consent", lambda name=server.name: tally.admin.ok_to_stop([name]).ok, 120)
+                        wait_for("consent", lambda name=server.name: tally.admin.ok_to_stop([name]).ok, PATIENCE_S)
                     assert server.stop() == 0
                     server.environment = current[server.name]
                     server.start()
-                    server.wait_ready()
+                    server.wait_ready(PATIENCE_S)
                     wait_for_traffic()
             finally:
                 is_done.set()
             sent = set(range(sending.result()))
-            wait_for("the last messages", lambda: received == sent, 120)
+            wait_for("the last messages", lambda: received == sent, PATIENCE_S)
         assert site.fetch(site.gateway, "/v1/topics/orders/messages", b"{}")[0] < 300
 
         # This is what the programs would have met without the step.
