@@ -13284,7 +13284,7 @@ type NodeReport struct {
 	// Whether it is short of memory, and so rejects new messages except those of critical topics. Absent before 0.10.0.
 	MemoryAlarm bool `protobuf:"varint,70,opt,name=memory_alarm,json=memoryAlarm,proto3" json:"memory_alarm,omitempty"`
 	// The topics without groups whose queues, on the shards that it leads, keep a transaction's message beyond the
-	// default retention because nobody has read it. The first by name. [0 to 100 elements]
+	// default retention because nobody has read it. The first by name. [0 to 100 elements; name, 1 to 255 bytes]
 	UnreceivedTopics []string `protobuf:"bytes,75,rep,name=unreceived_topics,json=unreceivedTopics,proto3" json:"unreceived_topics,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
