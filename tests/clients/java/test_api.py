@@ -18,6 +18,12 @@ from tests.support.toolchains import QUICK_JVM, compile_maven, run
 pytestmark = [pytest.mark.long, pytest.mark.needs_java]
 
 RELEASED_JARS = cases("java-api.jar", in_ci=LATEST_RELEASE)
+CHANGED_DEFAULTS = {
+    "tallymq.database-tcp-timeout": ("0", "30s"),
+    "tallymq.refuse-renamed": (False, True),
+    "tallymq.start-handlers": ("early", "when-ready"),
+}
+"""The intended changes, each from its old default to its new one. CHANGELOG.md has their steps under "Upgrading"."""
 QUICK_TOOL = [f"-J{option}" for option in QUICK_JVM]
 CHANGED_SOURCES = {
     "Tally.java": "package tallymq; public interface Tally { void publish(Message message); void required(); }",
@@ -78,8 +84,12 @@ def test_japicmp_finds_no_incompatible_change_since_a_release(japicmp, released,
 
 @pytest.mark.parametrize("released", RELEASED_JARS)
 def test_released_settings_keep_their_types_and_defaults(released, current):
-    assert "tallymq.nodes" in settings_of(released)
-    assert breaks(settings_of(released), settings_of(current)) == []
+    promised = settings_of(released)
+    assert "tallymq.nodes" in promised
+    for name, (old, new) in CHANGED_DEFAULTS.items():
+        if name in promised and promised[name][1] == old:
+            promised[name][1] = new
+    assert breaks(promised, settings_of(current)) == []
 
 
 @pytest.mark.soak

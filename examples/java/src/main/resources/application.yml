@@ -6,9 +6,7 @@ bank.topic: transfers
 
 tallymq:
   create-tables: true
-  refuse-renamed: true
   circuit-breaker: true
-  start-handlers: when-ready
   listener.timeout: 1m
   topics:
     - name: ${bank.topic}

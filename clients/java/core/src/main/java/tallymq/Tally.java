@@ -19,7 +19,7 @@ public interface Tally {
      * publish after the change that locks the key's row.
      *
      * @throws TallyException if no transaction is open, or the message cannot be stored. The message is not sent, and
-     *     the transaction rolls back even if the caller catches the exception.
+     *     the transaction cannot commit, unless the caller rolls back to a savepoint from before the publish.
      */
     void publish(Message message);
 

@@ -55,7 +55,8 @@ record ListenerMethod(
             if (keepsFailedTries) {
                 call(arguments);
             } else {
-                Tries.run(method, () -> call(arguments)).ifPresent(failure -> reportUndoneTries(delivery, failure));
+                Tries.run(method, arguments, () -> call(arguments))
+                        .ifPresent(failure -> reportUndoneTries(delivery, failure));
             }
         } finally {
             RUNNING.remove();
@@ -63,8 +64,8 @@ record ListenerMethod(
     }
 
     private void reportUndoneTries(Delivery delivery, Throwable lastFailure) {
-        String text = "The listener %s acknowledges message %s of %s, although all of its tries have failed and are "
-                + "rolled back. If @Recover needs what they wrote, set keepFailedTries on @TallyListener.";
+        String text = "The listener %s acknowledges message %s of %s, although a call has failed and is rolled back. "
+                + "Its aspect has swallowed the failure. If that needs what the call wrote, set keepFailedTries.";
         TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             @Override
             public void afterCommit() {

@@ -10,7 +10,11 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Function;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
+import org.springframework.boot.ApplicationArguments;
+import org.springframework.boot.ApplicationRunner;
+import org.springframework.boot.CommandLineRunner;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.ReadinessState;
 import org.springframework.context.ApplicationContext;
@@ -35,8 +39,10 @@ import tallymq.spring.TallyProperties.StartHandlers;
 
 /** Joins the engine to an application context. Listeners start after the other beans, and stop before them. */
 final class TallyRuntime implements SmartLifecycle, AutoCloseable {
-    private static final String WAITING = "With tallymq.start-handlers=when-ready, the listeners wait for the "
-            + "readiness state ACCEPTING_TRAFFIC, which Spring Boot reports once all runners have returned.";
+    private static final String WAITING = "The listeners wait for the readiness state ACCEPTING_TRAFFIC, which Spring "
+            + "Boot reports once the runners %s and the listeners of ApplicationReadyEvent have returned. If one "
+            + "never returns or waits for a message, move its work to a thread of its own, or set "
+            + "tallymq.start-handlers=early.";
     /** Longer than the runners of an ordinary start take. */
     private static final long WAITING_WARNING_S = 30;
 
@@ -79,14 +85,7 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
             return;
         }
         context.addApplicationListener(new Closing());
-        // Spring Boot reports this state after the runners, and after all listeners of ApplicationReadyEvent.
-        context.addApplicationListener(event -> {
-            if (event instanceof AvailabilityChangeEvent<?> change
-                    && change.getState() == ReadinessState.ACCEPTING_TRAFFIC
-                    && !isOfChild(event)) {
-                onReady();
-            }
-        });
+        context.addApplicationListener(new Readiness());
     }
 
     /** The events of child contexts arrive here too. */
@@ -101,6 +100,7 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
                     + "is not sent. Call sendWithoutTransaction.");
         }
         OpenTransaction.current().publish(transactions.pool(), transaction -> {
+            engine.recordFailuresOf(transaction);
             observations.publish(
                     messages.get(), traced -> engine.publish(transaction, Encoded.all(traced, json.writer())));
         });
@@ -116,7 +116,19 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
 
     Health health() {
         Health health = engine.health();
-        return waiting.isEmpty() ? health : health.with("Starting the listeners", WAITING);
+        return waiting.isEmpty() ? health : health.with("Starting the listeners", describeWait());
+    }
+
+    private String describeWait() {
+        List<String> runners = Stream.<Class<?>>of(ApplicationRunner.class, CommandLineRunner.class)
+                .flatMap(type -> Stream.of(context.getBeanNamesForType(type, true, false)))
+                .toList();
+        return WAITING.formatted(runners);
+    }
+
+    /** SpringApplication adds this bean. A context that it does not run has no runners and no readiness. */
+    private boolean reportsReadiness() {
+        return context.getBeanNamesForType(ApplicationArguments.class, false, false).length > 0;
     }
 
     @Override
@@ -129,7 +141,7 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
             Problems.LOG.log(Level.INFO, "The listeners do not run, because tallymq.start-handlers is never.");
         } else {
             waiting = findListeners();
-            if (isApplicationReady || properties.startHandlers() == StartHandlers.EARLY) {
+            if (isApplicationReady || properties.startHandlers() == StartHandlers.EARLY || !reportsReadiness()) {
                 startListeners();
             } else {
                 warnIfStillWaiting(waiting);
@@ -142,9 +154,8 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
     private void warnIfStillWaiting(List<Listener> listeners) {
         CompletableFuture.delayedExecutor(WAITING_WARNING_S, TimeUnit.SECONDS).execute(() -> {
             if (!listeners.isEmpty() && listeners.equals(waiting)) {
-                String text = "No listener has started after %d s. %s If a runner never returns, move its work to a "
-                        + "thread of its own, or set tallymq.start-handlers=early.";
-                Problems.LOG.log(Level.WARNING, text.formatted(WAITING_WARNING_S, WAITING));
+                String text = "No listener has started after %d s. %s";
+                Problems.LOG.log(Level.WARNING, text.formatted(WAITING_WARNING_S, describeWait()));
             }
         });
     }
@@ -164,7 +175,7 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
         List<ListenerMethod> methods = scanner.scan();
         List<ListenerInterceptor> interceptors = scanner.interceptors();
         if (transactions != null && methods.stream().anyMatch(ListenerMethod::isTransactional)) {
-            new Tenancy(context, transactions.manager()).warn(!interceptors.isEmpty(), settings.keepInbox() != null);
+            new Tenancy(context, transactions.manager(), properties).verify(!interceptors.isEmpty());
         }
         var listeners = new ArrayList<Listener>();
         for (ListenerMethod method : methods) {
@@ -197,6 +208,29 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
     @Override
     public void close() {
         engine.close();
+    }
+
+    /**
+     * Starts the listeners at the state that follows the runners and the listeners of ApplicationReadyEvent. It
+     * precedes the bean that stores the state, so an application whose listener is refused is never ready.
+     */
+    private final class Readiness implements ApplicationListener<AvailabilityChangeEvent<?>>, PriorityOrdered {
+        @Override
+        public void onApplicationEvent(AvailabilityChangeEvent<?> event) {
+            if (event.getState() == ReadinessState.ACCEPTING_TRAFFIC && !isOfChild(event)) {
+                onReady();
+            }
+        }
+
+        @Override
+        public boolean supportsAsyncExecution() {
+            return false;
+        }
+
+        @Override
+        public int getOrder() {
+            return HIGHEST_PRECEDENCE;
+        }
     }
 
     /**

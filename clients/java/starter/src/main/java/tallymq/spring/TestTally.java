@@ -151,9 +151,9 @@ public final class TestTally implements Tally {
                 .filter(listener -> takes(listener.options(), message))
                 .toList();
         Require.that(!listeners.isEmpty(), "no listener takes " + message);
-        boolean hasParticipant =
-                listeners.stream().anyMatch(listener -> listener.options().isSagaParticipant());
-        Require.that(saga == null || hasParticipant, "no listener of " + message + " is a sagaParticipant");
+        if (saga != null) {
+            requireParticipants(listeners, message);
+        }
         try {
             for (ListenerMethod listener : listeners) {
                 Delivery own = listener.options().isSagaParticipant() ? delivery.withSaga(saga) : delivery;
@@ -162,6 +162,15 @@ public final class TestTally implements Tally {
         } catch (Exception error) {
             ReflectionUtils.rethrowRuntimeException(error);
         }
+    }
+
+    private static void requireParticipants(List<ListenerMethod> listeners, Message command) {
+        List<ListenerMethod> withInbox =
+                listeners.stream().filter(ListenerMethod::isTransactional).toList();
+        Require.that(
+                !withInbox.isEmpty()
+                        && withInbox.stream().allMatch(each -> each.options().isSagaParticipant()),
+                command + " needs a sagaParticipant, and its other listeners need transactional = false");
     }
 
     private void call(ListenerMethod listener, Delivery delivery) throws Exception {

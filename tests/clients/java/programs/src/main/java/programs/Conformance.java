@@ -176,7 +176,6 @@ public final class Conformance {
                 .nodes(settings.node())
                 .checkAfter(Duration.ofMillis(settings.checkAfterMs()))
                 .json(payload -> JSON.toJson(payload).getBytes(UTF_8))
-                .refuseRenamed(settings.refuseRenamed())
                 .build();
         tally = client;
         transactor = client::transact;
@@ -280,7 +279,8 @@ public final class Conformance {
                 }
                 case "throw" -> throw lastError;
                 case "fatal" -> throw new StackOverflowError();
-                case "reject" -> throw new RejectException("rejected");
+                // Handlers return void, and the starter refuses any other listener. So Java can only throw a verdict.
+                case "reject", "return_reject" -> throw new RejectException("rejected");
                 case "decline" -> throw new DeclineException(command.reason());
                 case "postpone" -> throw new PostponeException(Duration.ofMillis(command.delayMs()));
                 default -> {
@@ -297,7 +297,12 @@ public final class Conformance {
     }
 
     private void step(Connection connection, Command command) throws SQLException {
-        if (command.command().equals("publish")) {
+        if (command.command().equals("plain_publish") && command.immediate()) {
+            tally.sendWithoutTransaction(Message.of(command.topic(), command.payload()).withKey(command.key()));
+            return;
+        }
+        // The unmarked call joins the thread's transaction.
+        if (command.command().equals("publish") || command.command().equals("plain_publish")) {
             tally.publish(command.topic(), command.key(), new Body(command.label()));
             return;
         }

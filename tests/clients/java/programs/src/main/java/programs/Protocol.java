@@ -34,7 +34,6 @@ final class Protocol {
             Address database,
             String service,
             String group,
-            boolean refuseRenamed,
             String topic,
             int workers,
             int poolSize,
@@ -77,6 +76,7 @@ final class Protocol {
             long delayMs,
             long timeoutMs,
             String reason,
+            boolean immediate,
             Object result) {
         Object payload() {
             if (values != null) {

@@ -179,14 +179,12 @@ final class SpringService {
         all.put("tallymq.nodes", start.node());
         all.put("group", start.group());
         all.put("tallymq.service", start.service());
-        all.put("tallymq.refuse-renamed", start.refuseRenamed());
         all.put("tallymq.mode", start.database() == null ? "no-database" : start.mode());
         all.put("tallymq.check-after", start.checkAfterMs());
         all.put("tallymq.token-file", start.tokenFile());
         all.put("tallymq.timeout", start.timeoutMs());
         all.put("tallymq.circuit-breaker", start.circuitBreaker());
         all.put("tallymq.fail-fast", start.failFast());
-        all.put("tallymq.start-handlers", start.resourceMs() == null ? null : "when-ready");
         all.put("tallymq.database-keepalive", start.databaseKeepalive());
         all.put("tallymq.database-tcp-timeout", start.databaseTcpTimeoutMs());
         all.put("tallymq.shutdown-timeout", start.shutdownTimeoutMs());

@@ -16,6 +16,8 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
+import org.springframework.boot.ApplicationArguments;
+import org.springframework.boot.DefaultApplicationArguments;
 import org.springframework.boot.test.util.TestPropertyValues;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -76,6 +78,12 @@ final class App implements AutoCloseable {
                 "tallymq.topics[0].order=key");
         TestPropertyValues.of(properties).applyTo(context);
         db = pool == null ? null : new JdbcTemplate(pool);
+    }
+
+    /** Makes this an application that SpringApplication runs. The test then reports its readiness. */
+    App asInBoot() {
+        context.registerBean(ApplicationArguments.class, () -> new DefaultApplicationArguments());
+        return this;
     }
 
     App start(Class<?>... beans) {

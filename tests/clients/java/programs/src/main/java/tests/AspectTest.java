@@ -44,7 +44,7 @@ import tallymq.Message;
 import tallymq.Tally;
 import tallymq.spring.TallyListener;
 
-/** Aspects that repeat a listener, as {@code @Retryable} does, or fan out. Only the failed tries of a repeat go. */
+/** Aspects that repeat a listener, as {@code @Retryable} does, or fan out. Each call that throws is rolled back. */
 class AspectTest {
     @AutoClose
     private final Logs logs = new Logs();
@@ -138,6 +138,7 @@ class AspectTest {
                     .doesNotHaveDuplicates();
         }
         assertThat(logs.has("cannot be undone", "rollback-only")).isTrue();
+        assertThat(logs.errors()).as("the errors about tries that were repeated with success").isEmpty();
     }
 
     /** Calls the listener for each word. It notes each failure in the transaction, and goes on. */
@@ -174,17 +175,43 @@ class AspectTest {
     }
 
     @Test
-    void onlyTheFailedTriesOfARepeatedCallAreRolledBack() throws Exception {
+    void eachFailedCallIsRolledBackAndWhatTheAspectWritesStays() throws Exception {
         try (App app = new App().start(FanOut.class, Noting.class, ListenerTest.Calls.class)) {
             assertThat(wordsAfter(app, "a b b")).containsExactly("a", "b", "b");
-            assertThat(logs.has("has succeeded", "the same arguments")).isTrue();
-            // The first note is rolled back with the first try, because only the second shows a repeat.
-            assertThat(wordsAfter(app, "a fail fail fail")).containsExactly("a", "noted", "noted");
-            assertThat(logs.has("is rolled back", "keepFailedTries")).isTrue();
-            assertThat(logs.has("without repeating")).isFalse();
-            assertThat(wordsAfter(app, "fail")).containsExactly("fail", "noted");
-            assertThat(logs.has("without repeating")).isTrue();
-            assertThat(wordsAfter(app, "fail a")).containsExactly("a", "fail", "noted");
+            assertThat(wordsAfter(app, "fail")).containsExactly("noted");
+            assertThat(wordsAfter(app, "fail a")).containsExactly("a", "noted");
+            assertThat(wordsAfter(app, "a fail fail")).containsExactly("a", "noted", "noted");
+        }
+    }
+
+    /** Repeats a call that has succeeded, as a retry does if an aspect inside it fails, and swallows any failure. */
+    static class Twice implements BeanPostProcessor {
+        @Override
+        public Object postProcessAfterInitialization(Object bean, String name) {
+            if (!(bean instanceof Noting)) {
+                return bean;
+            }
+            var factory = new ProxyFactory(bean);
+            factory.addAdvice((MethodInterceptor) call -> {
+                ((ProxyMethodInvocation) call).invocableClone().proceed();
+                catchThrowable(call::proceed);
+                return null;
+            });
+            return factory.getProxy();
+        }
+    }
+
+    @AnyPlatform
+    @Test
+    void anAspectMayHandleAMessageTwiceOnlyOnRequest() throws Exception {
+        try (App app = new App().start(Twice.class, Keeping.class, ListenerTest.Calls.class)) {
+            assertThat(wordsAfter(app, "a")).containsExactly("a", "a");
+        }
+        String once = "tallymq.listener.max-attempts=1";
+        try (App app = new App(once).start(Twice.class, Noting.class, ListenerTest.Calls.class)) {
+            app.send(app.message("b"));
+            App.await("the dead letter", () -> app.deadLetterReasons().contains("keepFailedTries"));
+            assertThat(app.db.queryForList("SELECT 1 FROM word WHERE label = 'b'")).isEmpty();
         }
     }
 
@@ -234,12 +261,12 @@ class AspectTest {
         var sessions = new SqlSessionTemplate(new SqlSessionFactoryBuilder().build(settings), executor);
         app.context.registerBean(Words.class, () -> sessions.getMapper(Words.class));
         try (App started = app.start(FanOut.class, Mapping.class, ListenerTest.Calls.class)) {
-            assertThat(wordsAfter(app, "a a")).containsExactlyInAnyOrder("a", "+");
+            assertThat(wordsAfter(app, "a a")).containsExactlyInAnyOrder("a", "+", "noted");
             var calls = app.context.getBean(ListenerTest.Calls.class).seen;
             assertThat(List.of(App.take(calls), App.take(calls))).containsExactly("a rolled back", "a committed");
             // The session of the first call is older than the failed try, which ends with a write or a read.
-            assertThat(wordsAfter(app, "a b b")).containsExactlyInAnyOrder("a", "b", "+", "+");
-            assertThat(wordsAfter(app, "a read read")).containsExactlyInAnyOrder("a", "read", "+", "+");
+            assertThat(wordsAfter(app, "a b b")).containsExactlyInAnyOrder("a", "b", "+", "+", "noted");
+            assertThat(wordsAfter(app, "a read read")).containsExactlyInAnyOrder("a", "read", "+", "+", "noted");
         }
     }
 
@@ -260,13 +287,12 @@ class AspectTest {
 
     @AnyPlatform
     @Test
-    void tenMessagesAMinuteAreReportedIfAllTheirTriesAreRolledBack() throws Exception {
+    void tenMessagesAMinuteAreReportedIfAnAspectSwallowsTheirFailure() throws Exception {
         try (App app = new App().start(FanOut.class, Noting.class, ListenerTest.Calls.class)) {
-            wordsAfter(app, "fail");
             wordsAfter(app, "a");
             assertThat(logs.errors()).isEmpty();
             for (int sent = 0; sent < 11; sent++) {
-                wordsAfter(app, "fail fail");
+                wordsAfter(app, "fail a");
             }
         }
         assertThat(logs.errors()).hasSize(10).allMatch(line -> line.matches(".*message \\w{32} .*keepFailedTries.*"));
@@ -279,8 +305,8 @@ class AspectTest {
     @Test
     void theFailedTriesOfAScopedBeanAreRolledBack() throws Exception {
         try (App app = new App().start(FanOut.class, Scoped.class, ListenerTest.Calls.class)) {
-            assertThat(wordsAfter(app, "fail fail")).containsExactly("noted");
-            assertThat(wordsAfter(app, "a fail fail")).containsExactly("a", "noted");
+            assertThat(wordsAfter(app, "fail")).containsExactly("noted");
+            assertThat(wordsAfter(app, "a fail")).containsExactly("a", "noted");
         }
     }
 

@@ -13,6 +13,7 @@ import org.springframework.beans.factory.DisposableBean;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.config.BeanDefinition;
 import org.springframework.beans.factory.support.BeanDefinitionRegistry;
+import org.springframework.boot.CommandLineRunner;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
 import org.springframework.boot.availability.ReadinessState;
 import org.springframework.context.SmartLifecycle;
@@ -25,11 +26,13 @@ import tallymq.Tally;
 class LifecycleTest {
     @AnyPlatform
     @Test
-    void whenReadyWaitsForTheApplicationAndHealthSaysSo() throws Exception {
-        try (App app = new App("tallymq.start-handlers=when-ready").start(App.Collector.class)) {
+    void listenersWaitForTheApplicationAndHealthNamesItsRunners() throws Exception {
+        var booting = new App().asInBoot();
+        booting.context.registerBean("warmUp", CommandLineRunner.class, () -> arguments -> {});
+        try (App app = booting.start(App.Collector.class)) {
             app.send(app.message("A"));
             assertThat(hasListener(app)).isFalse();
-            assertThat(app.health()).startsWith("DOWN").contains("ACCEPTING_TRAFFIC");
+            assertThat(app.health()).startsWith("DOWN").contains("warmUp", "start-handlers=early");
             assertThat(app.health("tallymqLiveness")).startsWith("UP");
 
             AvailabilityChangeEvent.publish(app.context, ReadinessState.ACCEPTING_TRAFFIC);
@@ -47,7 +50,7 @@ class LifecycleTest {
     @AnyPlatform
     @Test
     void aChildContextNeitherStartsNorStopsTheListeners() {
-        try (App app = new App("tallymq.start-handlers=when-ready").start(App.Collector.class)) {
+        try (App app = new App().asInBoot().start(App.Collector.class)) {
             try (var child = new GenericApplicationContext(app.context)) {
                 child.refresh();
                 AvailabilityChangeEvent.publish(child, ReadinessState.ACCEPTING_TRAFFIC);
@@ -60,9 +63,18 @@ class LifecycleTest {
 
     @AnyPlatform
     @Test
-    void byDefaultAListenerOfTheClosingEventCanWaitForAMessage() {
-        var wasListening = new AtomicBoolean();
+    void aContextThatReportsNoReadinessStartsItsListenersItself() {
         try (App app = new App().start(App.Collector.class)) {
+            assertThat(hasListener(app)).isTrue();
+        }
+    }
+
+    @AnyPlatform
+    @Test
+    void withEarlyARunnerAndAListenerOfTheClosingEventCanWaitForAMessage() {
+        var wasListening = new AtomicBoolean();
+        try (App app = new App("tallymq.start-handlers=early").asInBoot().start(App.Collector.class)) {
+            assertThat(hasListener(app)).isTrue();
             app.context.addApplicationListener(event -> {
                 if (event instanceof ContextClosedEvent) {
                     wasListening.set(hasListener(app));
@@ -123,8 +135,8 @@ class LifecycleTest {
     @AnyPlatform
     @ParameterizedTest
     @ValueSource(booleans = {true, false})
-    void whenReadyStopsTheListenersFirstAndPublishingLast(boolean resourceIsFirst) throws Exception {
-        var app = new App("tallymq.start-handlers=when-ready");
+    void aCloseStopsTheListenersFirstAndPublishingLast(boolean resourceIsFirst) throws Exception {
+        var app = new App().asInBoot();
         Resource resource;
         try (app) {
             app.context.register(Resource.class, App.Collector.class);

@@ -14,6 +14,7 @@ import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -392,6 +393,20 @@ class ListenerTest {
         }
     }
 
+    static class LaterResult {
+        @TallyListener(topic = "${topic}", transactional = false)
+        public CompletableFuture<Void> receive(String body) {
+            return new CompletableFuture<>();
+        }
+    }
+
+    static class ReturnedVerdict {
+        @TallyListener(topic = "${topic}")
+        public Object receive(String body) {
+            return new RejectException(body);
+        }
+    }
+
     static class TwoPayloads {
         @TallyListener(topic = "${topic}")
         public void receive(String body, String key) {}
@@ -410,7 +425,8 @@ class ListenerTest {
     @ParameterizedTest
     @ValueSource(
             classes = {
-                OwnTransaction.class, OtherThread.class, LazyResult.class, TwoPayloads.class, PlainStep.class, Rivals.class
+                OwnTransaction.class, OtherThread.class, LazyResult.class, LaterResult.class,
+                ReturnedVerdict.class, TwoPayloads.class, PlainStep.class, Rivals.class
             })
     void anUnsafeListenerStopsTheStart(Class<?> bean) {
         assertThatThrownBy(() -> new App().start(Calls.class, bean))

@@ -20,7 +20,9 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.beans.BeanWrapperImpl;
+import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.test.util.ReflectionTestUtils;
 import programs.Services;
 import tallymq.Subscription;
@@ -87,6 +89,33 @@ class ManagedDatabaseTest {
             real.getHikariPoolMXBean().softEvictConnections();
             assertThat(app.next().attempt()).isEqualTo(1);
             assertThat(app.health("tallymqLiveness")).startsWith("UP");
+        }
+    }
+
+    @Test
+    void theKeepalivesStayAndNothingWarnsIfOnlyTheTcpTimeoutIsRefused() throws Exception {
+        assumeTrue(App.ON_POSTGRES);
+        var settings = new LinkedBlockingQueue<String>();
+        try (App app = new App().start();
+                var pool = Services.pool(App.URL, 6);
+                var logs = new Logs()) {
+            app.db.execute("CREATE SCHEMA " + app.name);
+            app.db.execute("""
+                    CREATE FUNCTION %s.set_config(text, text, bool) RETURNS text LANGUAGE plpgsql AS $$BEGIN
+                      IF $1 = 'tcp_user_timeout' THEN RAISE 'permission denied to set tcp_user_timeout'; END IF;
+                      RETURN pg_catalog.set_config($1, $2, $3);
+                    END$$""".formatted(app.name));
+            pool.setConnectionInitSql("SET search_path = public, " + app.name + ", pg_catalog");
+            try (TallyClient client = clientOf(app, pool)) {
+                client.listen(Subscription.to(app.name), (connection, delivery) -> {
+                    var db = new JdbcTemplate(new SingleConnectionDataSource(connection, true));
+                    settings.add(db.queryForObject("SHOW tcp_keepalives_idle", String.class));
+                });
+                app.send(app.message("A"));
+                assertThat(App.take(settings)).isEqualTo("15");
+            }
+            assertThat(logs.has("without a TCP timeout")).isTrue();
+            assertThat(logs.has("refuses TCP keepalive")).isFalse();
         }
     }
 

@@ -10,11 +10,15 @@ import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
+import org.springframework.boot.availability.ApplicationAvailabilityBean;
+import org.springframework.boot.availability.AvailabilityChangeEvent;
+import org.springframework.boot.availability.ReadinessState;
 import org.springframework.boot.test.util.TestPropertyValues;
 import programs.Services;
 import tallymq.Delivery;
@@ -25,11 +29,9 @@ import tallymq.spring.TallyListener;
 
 /** A default group that is new to a topic, whose messages the inbox has under another group. */
 class RenameTest {
-    private static final String REFUSE = "tallymq.refuse-renamed=true";
-    private static final String SLOW = App.ON_POSTGRES ? "pg_sleep(60) IS NULL" : "SLEEP(60) = 1";
     private static final String CUT = App.ON_POSTGRES
-            ? "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(3) WHERE ? <> ?"
-            : "KILL (CONNECTION_ID() * (? <> ?))";
+            ? "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(3) WHERE ? <> '-'"
+            : "KILL (CONNECTION_ID() * (? <> '-'))";
 
     /** Owns the topic, whose one message it has applied as the group "collector". */
     private App old;
@@ -43,10 +45,12 @@ class RenameTest {
         }
     }
 
-    /** Counts the scans of the inbox, and lets a test change what the database does with them. */
+    /** Counts the searches of the inbox and their pages, and lets a test change what the database does with them. */
     static class WatchedPool extends HikariDataSource {
-        final AtomicInteger scans = new AtomicInteger();
+        final AtomicInteger searches = new AtomicInteger();
+        final AtomicInteger pages = new AtomicInteger();
         volatile String replacement;
+        volatile CompletableFuture<Void> gate = CompletableFuture.completedFuture(null);
 
         WatchedPool(String replacement) {
             this.replacement = replacement;
@@ -61,8 +65,12 @@ class RenameTest {
             return (Connection) Proxy.newProxyInstance(getClass().getClassLoader(), types, (proxy, method, words) -> {
                 if (method.getName().equals("prepareStatement")
                         && words[0].toString().startsWith("SELECT consumer_group FROM tallymq_inbox")) {
-                    scans.incrementAndGet();
+                    searches.incrementAndGet();
+                    gate.join();
                     words[0] = replacement == null ? words[0] : replacement;
+                }
+                if (method.getName().equals("prepareStatement") && words[0].toString().endsWith("AS searched")) {
+                    pages.incrementAndGet();
                 }
                 try {
                     return method.invoke(connection, words);
@@ -83,34 +91,48 @@ class RenameTest {
 
     @AfterEach
     void close() {
+        old.db.update("DELETE FROM tallymq_inbox WHERE topic = 'bulk'");
         old.close();
     }
 
     @Test
-    void byDefaultOneErrorNamesBothGroupsAndTheListenerRuns() throws Exception {
-        try (var logs = new Logs();
-                App app = renamed(new WatchedPool(null)).start(Billing.class)) {
-            assertThat(firstBody(app)).isEqualTo("A");
-            assertThat(logs.errors()).singleElement().asString().contains(old.name, "to \"collector\"", "to \"" + app.name);
-            assertThat(app.health()).startsWith("UP").contains("as group \"collector\"");
-        }
-    }
-
-    @Test
-    void theOptionFailsEachStartEvenIfTheGroupWasCreatedInAdvance() throws Exception {
+    void eachStartFailsEvenIfTheGroupWasCreatedInAdvance() throws Exception {
         String group = old.name + "-new";
         assertThat(App.cli("group", "create", group, "--topic", old.name).waitFor()).isZero();
         for (int starts = 0; starts < 2; starts++) {
-            try (App app = renamed(new WatchedPool(null), REFUSE, "spring.application.name=" + group)) {
+            try (App app = renamed(new WatchedPool(null), "spring.application.name=" + group)) {
                 assertThatThrownBy(() -> app.start(Billing.class)).rootCause().hasMessageContaining("as group \"collector\"");
             }
+        }
+    }
+
+    @AnyPlatform
+    @Test
+    void aRefusedApplicationIsNeverReady() {
+        try (App app = renamed(new WatchedPool(null)).asInBoot()) {
+            app.start(ApplicationAvailabilityBean.class, Billing.class);
+            assertThatThrownBy(() -> AvailabilityChangeEvent.publish(app.context, ReadinessState.ACCEPTING_TRAFFIC))
+                    .hasMessageContaining("as group \"collector\"");
+            assertThat(app.context.getBean(ApplicationAvailabilityBean.class).getReadinessState())
+                    .isEqualTo(ReadinessState.REFUSING_TRAFFIC);
+        }
+    }
+
+    @AnyPlatform
+    @Test
+    void withoutFailFastTheClientIsNotReadyDuringTheCheck() throws Exception {
+        var pool = new WatchedPool(null);
+        pool.gate = new CompletableFuture<>();
+        try (App app = renamed(pool, "tallymq.fail-fast=false").start(Billing.class)) {
+            assertThat(app.health()).startsWith("DOWN").contains("renamed service");
+            pool.gate.complete(null);
         }
     }
 
     @Test
     void withoutFailFastTheRefusalEndsTheReadiness() throws Exception {
         try (var logs = new Logs();
-                App app = renamed(new WatchedPool(null), REFUSE, "tallymq.fail-fast=false").start(Billing.class)) {
+                App app = renamed(new WatchedPool(null), "tallymq.fail-fast=false").start(Billing.class)) {
             App.await("the error", () -> logs.has("The listener has not started"));
             assertThat(app.health()).startsWith("DOWN").contains("as group \"collector\"");
             assertThat(app.health("tallymqLiveness")).startsWith("UP");
@@ -118,23 +140,23 @@ class RenameTest {
     }
 
     @Test
-    void aGroupThatHasRunStartsWithoutAScanAlthoughItsRowsAreGone() throws Exception {
+    void aGroupThatHasRunStartsWithoutASearchAlthoughItsRowsAreGone() throws Exception {
         String group;
-        try (App first = renamed(new WatchedPool(null)).start(Billing.class)) {
+        try (App first = renamed(new WatchedPool(null)).start(Billing.class, App.Collector.class)) {
             group = first.name;
             firstBody(first);
         }
         old.db.update("DELETE FROM tallymq_inbox WHERE consumer_group = ?", group);
         var pool = new WatchedPool(null);
-        try (App app = renamed(pool, REFUSE, "spring.application.name=" + group).start(Billing.class)) {
-            assertThat(pool.scans).hasValue(0);
+        try (App app = renamed(pool, "spring.application.name=" + group).start(Billing.class)) {
+            assertThat(pool.searches).hasValue(0);
             assertThat(app.health()).startsWith("UP");
         }
     }
 
     @Test
     void theGroupOfALaterListenerIsNoOldName() throws Exception {
-        try (App app = renamed(new WatchedPool(null), REFUSE).start(Billing.class, App.Collector.class)) {
+        try (App app = renamed(new WatchedPool(null)).start(Billing.class, App.Collector.class)) {
             assertThat(firstBody(app)).isEqualTo("A");
         }
     }
@@ -155,27 +177,11 @@ class RenameTest {
     }
 
     @Test
-    void aScanThatAlwaysLosesItsConnectionIsSkippedByDefault() throws Exception {
-        try (App app = renamed(new WatchedPool(CUT)).start(Billing.class)) {
-            assertThat(firstBody(app)).isEqualTo("A");
-        }
-    }
-
-    @Test
-    void withTheOptionAScanThatAlwaysFailsMakesTheListenerWait() throws Exception {
-        var pool = new WatchedPool("SELECT missing FROM tallymq_inbox WHERE topic IN (?, ?)");
-        try (App app = renamed(pool, REFUSE).start(Billing.class)) {
-            App.await("the wait", () -> app.health().contains("Set the group"));
-            assertThat(app.context.getBean(Billing.class).bodies).isEmpty();
-        }
-    }
-
-    @Test
-    void aScanThatLosesItsConnectionIsRepeatedAfterTheStart() throws Exception {
+    void aSearchThatLosesItsConnectionIsRepeatedAfterTheStart() throws Exception {
         var pool = new WatchedPool(CUT);
         try (var logs = new Logs();
-                App app = renamed(pool, REFUSE).start(Billing.class)) {
-            assertThat(app.health()).startsWith("DOWN").contains("cannot read tallymq_inbox");
+                App app = renamed(pool).start(Billing.class)) {
+            assertThat(app.health()).startsWith("DOWN").contains("cannot use the database");
             pool.replacement = null;
             App.await("the refusal", () -> logs.has("The listener has not started"));
             assertThat(app.context.getBean(Billing.class).bodies).isEmpty();
@@ -183,17 +189,40 @@ class RenameTest {
     }
 
     @Test
-    void aSlowScanIsSkippedByDefault() throws Exception {
-        try (App app = renamed(new WatchedPool("SELECT 1 WHERE ? <> ? AND " + SLOW)).start(Billing.class)) {
-            assertThat(firstBody(app)).isEqualTo("A");
-        }
+    void theBrokerNamesAnOldGroupWhoseRowsOfTheTopicAreRare() {
+        addRowsOfAnotherTopic("collector");
+        assertThatThrownBy(() -> renamed(new WatchedPool(null)).start(Billing.class))
+                .hasStackTraceContaining("as group \"collector\"");
     }
 
     @Test
-    void withTheOptionASlowScanMakesTheListenerWait() {
-        try (App app = renamed(new WatchedPool("SELECT 1 WHERE ? <> ? AND " + SLOW), REFUSE).start(Billing.class)) {
-            assertThat(app.health()).startsWith("DOWN").contains("complete scan", "Set the group");
+    void aLargeGroupThatTheBrokerHasForgottenIsSearchedToItsEnd() {
+        String forgotten = old.name + "-gone";
+        old.db.update("UPDATE tallymq_inbox SET consumer_group = ? WHERE topic = ?", forgotten, old.name);
+        addRowsOfAnotherTopic(forgotten);
+        assertThatThrownBy(() -> renamed(new WatchedPool(null)).start(Billing.class))
+                .hasStackTraceContaining("as group \"" + forgotten);
+    }
+
+    @Test
+    void aLargeInboxOfTheServiceAndOfANeighbourCostsOnePage() throws Exception {
+        old.db.update("DELETE FROM tallymq_inbox WHERE consumer_group <> ''");
+        var pool = new WatchedPool(null);
+        try (App neighbour = new App().start(Billing.class);
+                App app = renamed(pool)) {
+            addRowsOfAnotherTopic(neighbour.name);
+            addRowsOfAnotherTopic(app.name);
+            assertThat(firstBody(app.start(Billing.class))).isEqualTo("A");
+            assertThat(pool.pages).hasValue(1);
         }
+    }
+
+    /** Adds more than a page of rows, whose ids sort before those of real messages. */
+    private void addRowsOfAnotherTopic(String group) {
+        String digits = "(SELECT 0 AS n UNION SELECT 1 UNION SELECT 2 UNION SELECT 3 UNION SELECT 4 UNION SELECT 5)";
+        String id = "CONCAT(REPEAT('0', 27), a.n, b.n, c.n, d.n, e.n)";
+        String from = " FROM %1$s a, %1$s b, %1$s c, %1$s d, %1$s e".formatted(digits);
+        old.db.update("INSERT INTO tallymq_inbox SELECT ?, " + id + ", 'bulk', 0, 0, 0" + from, group);
     }
 
     private App renamed(WatchedPool pool, String... properties) {

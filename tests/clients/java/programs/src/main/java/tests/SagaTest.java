@@ -189,8 +189,8 @@ class SagaTest {
 
     @AnyPlatform
     @Test
-    void anotherGroupsCommandIsAnOrdinaryMessageForWhichADeclineIsARejection() throws Exception {
-        app.send(command("action", "poor").withHeader("tallymq-saga-group", "other"));
+    void aCopyOnAnotherTopicIsAnOrdinaryMessageForWhichADeclineIsARejection() throws Exception {
+        app.send(command("action", "poor").withHeader("tallymq-saga-topic", "other"));
         App.await("the dead letter", () -> app.deadLetterReasons().contains("no funds"));
         assertThat(ask("action", "do")).startsWith("done");
     }
@@ -214,42 +214,24 @@ class SagaTest {
         }
     }
 
-    /** The command waits already, and the participant is registered last. */
+    @AnyPlatform
     @ParameterizedTest
-    @CsvSource({
-        "action, , nothing, false",
-        "action, compensated, nothing, false",
-        "compensation, done, nothing, false",
-        "action, , barrier, true",
-        "action, compensated, reply, true"
-    })
-    void besideAParticipantAHandlerMustAnswerByHand(String phase, String state, String writes, boolean commits)
-            throws Exception {
-        String replies = "t" + UUID.randomUUID() + ".replies";
-        try (App other = new App("tallymq.topics[1].name=" + replies).start();
+    @CsvSource({"false, false, Set sagaParticipant", "true, true, the group wallet", "false, true, only observes"})
+    void aCommandReachesOnlyItsParticipantAndHandlersWithoutAnInbox(
+            boolean isParticipant, boolean isForeign, String error) throws Exception {
+        var observed = new LinkedBlockingQueue<Delivery>();
+        try (App other = new App().start();
                 TallyClient client = TallyClient.builder(other.name, other.db.getDataSource())
                         .nodes(App.NODES)
                         .build()) {
-            String barrier = "INSERT INTO tallymq_barrier (step_id, state) VALUES ('" + step + "', '%s')";
-            if (state != null) {
-                other.db.execute(barrier.formatted(state));
-            }
-            other.send(asCommand(other.message("do"), other.name, phase, step, replies));
             var once = Subscription.to(other.name).retries(1, Duration.ZERO, Duration.ZERO);
-            client.listen(once, (connection, delivery) -> {
-                try (var statement = connection.createStatement()) {
-                    statement.execute("INSERT INTO note VALUES ('do')");
-                    if (writes.equals("barrier")) {
-                        statement.execute(barrier.formatted("done"));
-                    } else if (writes.equals("reply")) {
-                        client.publish(Message.of(replies, "{}"));
-                    }
-                }
-            });
-            Thread.sleep(200); // The program's own work between two registrations.
-            client.listen(Subscription.to(replies).sagaParticipant(true), (connection, delivery) -> {});
-            App.await("the outcome", () -> !notes().isEmpty() || other.deadLetterReasons().contains("Set sagaParticipant"));
-            assertThat(notes()).hasSize(commits ? 1 : 0);
+            client.listen(once.sagaParticipant(isParticipant), (connection, delivery) -> CALLS.add("called"));
+            client.listenWithoutTransaction(Subscription.to(other.name).group("observer"), observed::add);
+            other.send(asCommand(other.message("do"), isForeign ? "wallet" : other.name, "action", step, REPLY_TOPIC));
+            App.await("the dead letter", () -> !other.deadLetterReasons().isEmpty());
+            assertThat(other.deadLetterReasons()).contains(error);
+            assertThat(CALLS).isEmpty();
+            assertThat(App.take(observed).saga()).isNull();
         }
     }
 

@@ -133,6 +133,7 @@ final class Situations {
         Work misdirected = () -> app.tally().publish("missing", "k", "A");
         add("refused prepare", "", row("A"), misdirected);
         add("caught refused prepare", "", row("A"), caught(misdirected));
+        add("refused prepare in a JDBC savepoint", "B", () -> undone(steps(row("A"), caught(misdirected))), both("B"));
         if (!jpa) {
             add(
                     "refused prepare in a savepoint",

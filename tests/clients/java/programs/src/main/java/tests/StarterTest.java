@@ -56,6 +56,7 @@ class StarterTest {
             topic=missing                   | UNKNOWN_TOPIC
             tallymq.token-file=missing.key  | token-file cannot be read: missing.key
             tallymq.listener.timeout=-1s    | timeout must be between
+            tallymq.refuse-renamed=false    | cannot be false
             tallymq.mode=no-database        | set transactional = false
             """)
     void aWrongSettingStopsTheStart(String setting, String cause) {

@@ -1,11 +1,13 @@
 package tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.IntStream;
@@ -13,10 +15,13 @@ import javax.sql.DataSource;
 import org.hibernate.context.spi.CurrentTenantIdentifierResolver;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
+import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.aop.target.SingletonTargetSource;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import programs.Services;
@@ -66,7 +71,6 @@ class TenantTest {
         } finally {
             new JdbcTemplate(main).execute("DROP DATABASE acme" + (App.ON_POSTGRES ? " WITH (FORCE)" : ""));
         }
-        assertThat(logs.has(TOO_LATE)).isFalse();
     }
 
     private void assertRouted(Routing pool, JdbcTemplate acme) throws Exception {
@@ -206,20 +210,64 @@ class TenantTest {
         }
     }
 
+    @AnyPlatform
     @Test
-    void routingWithoutAnInterceptorOrWithPruningIsWarnedOf() {
-        var main = new DriverManagerDataSource(App.URL);
-        new App(new Routing(main, main), false, "tallymq.keep-inbox=1d").start(App.Collector.class).close();
-        assertThat(logs.has(TOO_LATE)).isTrue();
+    void routingWithoutAnInterceptorStopsTheStartAlsoBehindAProxy() {
+        DataSource traced = ProxyFactory.getProxy(DataSource.class, new SingletonTargetSource(routing()));
+        for (DataSource pool : List.of(routing(), new LazyConnectionDataSourceProxy(routing()), traced)) {
+            assertThatThrownBy(() -> new App(pool, false).start(App.Collector.class)).hasStackTraceContaining(TOO_LATE);
+        }
+    }
+
+    @AnyPlatform
+    @Test
+    void routingForReplicasStartsWithAnInterceptorThatOnlyProceeds() throws Exception {
+        var app = new App(routing(), false, "tallymq.keep-inbox=1d");
+        app.context.registerBean(ListenerInterceptor.class, () -> (delivery, invocation) -> invocation.proceed());
+        try (App started = app.start(App.Collector.class)) {
+            assertThat(app.drain()).isEmpty();
+        }
         assertThat(logs.has("prunes only the default database")).isTrue();
     }
 
+    static class Mailing {
+        final BlockingQueue<String> bodies = new LinkedBlockingQueue<>();
+
+        @TallyListener(topic = "${topic}", transactional = false)
+        void receive(String body) {
+            bodies.add(body);
+        }
+    }
+
+    @AnyPlatform
     @Test
-    void routingBesideTheManagerIsWarnedOf() {
-        var app = new App();
-        app.context.registerBean(Routing.class, () -> new Routing(app.db.getDataSource(), app.db.getDataSource()));
-        app.start(App.Collector.class).close();
-        assertThat(logs.has("commits without the inbox row")).isTrue();
+    void routingNeedsNoInterceptorToSendOrToListenWithoutATransaction() throws Exception {
+        try (App app = new App(routing(), false).start(Mailing.class)) {
+            app.send(app.message("A"));
+            assertThat(App.take(app.context.getBean(Mailing.class).bodies)).isEqualTo("A");
+        }
+    }
+
+    @AnyPlatform
+    @Test
+    void routingBesideTheManagerNeedsTheManagersName() throws Exception {
+        assertThatThrownBy(() -> startBesideRouting(new App()))
+                .hasStackTraceContaining("Set tallymq.transaction-manager");
+        try (App app = startBesideRouting(new App("tallymq.transaction-manager=jdbcTransactionManager"))) {
+            assertThat(app.drain()).isEmpty();
+        }
+    }
+
+    private static App startBesideRouting(App app) {
+        app.context.registerBean(Routing.class, TenantTest::routing);
+        return app.start(App.Collector.class);
+    }
+
+    private static Routing routing() {
+        var main = new DriverManagerDataSource(App.URL);
+        var routing = new Routing(main, main);
+        routing.afterPropertiesSet();
+        return routing;
     }
 
     static class Resolving implements BeanPostProcessor, CurrentTenantIdentifierResolver<String> {
@@ -243,9 +291,9 @@ class TenantTest {
     }
 
     @Test
-    void hibernatesTenantsWithoutAnInterceptorAreWarnedOf() {
-        new App(Services.pool(App.URL, 2), true).start(Resolving.class, App.Collector.class).close();
-        assertThat(logs.has(TOO_LATE)).isTrue();
+    void hibernatesTenantsWithoutAnInterceptorStopTheStart() {
+        assertThatThrownBy(() -> new App(Services.pool(App.URL, 2), true).start(Resolving.class, App.Collector.class))
+                .hasStackTraceContaining(TOO_LATE);
     }
 
     @Test

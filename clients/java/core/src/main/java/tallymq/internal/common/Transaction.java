@@ -24,10 +24,21 @@ public final class Transaction {
     private String cause = "";
     private @Nullable Work<SQLException> lastStep;
     private @Nullable Throwable failedPublish;
+    private @Nullable Failures failures;
+    /** Whether {@link #failures} lacks a failed publish, and so cannot tell whether that has been undone. */
+    private boolean hasUnrecordedFailure;
+
     private boolean isCommitInDoubt;
 
     public interface Work<E extends Exception> {
         void run(Transaction transaction) throws E, SQLException;
+    }
+
+    /** The failed publishes, as the database knows them. A rollback to a savepoint takes the later ones back. */
+    public interface Failures {
+        void add() throws SQLException;
+
+        boolean hasAny() throws SQLException;
     }
 
     public Transaction(Connection connection) {
@@ -60,6 +71,13 @@ public final class Transaction {
         };
     }
 
+    /** Sets where failed publishes are recorded, unless that is set already. */
+    public void recordFailuresIn(Failures record) {
+        if (failures == null) {
+            failures = record;
+        }
+    }
+
     /** Runs a publish. Its failure rules out the commit, because the application may catch the exception. */
     public void publishing(Runnable publish) {
         try {
@@ -68,7 +86,28 @@ public final class Transaction {
             if (failedPublish == null) {
                 failedPublish = error;
             }
+            hasUnrecordedFailure |= !recordFailure();
             throw error;
+        }
+    }
+
+    private boolean recordFailure() {
+        if (failures == null) {
+            return false;
+        }
+        try {
+            failures.add();
+            return true;
+        } catch (SQLException | RuntimeException unusableConnection) {
+            return false;
+        }
+    }
+
+    private boolean areFailuresUndone() {
+        try {
+            return !hasUnrecordedFailure && failures != null && !failures.hasAny();
+        } catch (SQLException abortedOrLost) {
+            return false;
         }
     }
 
@@ -79,6 +118,7 @@ public final class Transaction {
     /** Allows the commit again, after a rollback to a savepoint from before the failed publish. */
     public void forgetFailedPublish() {
         failedPublish = null;
+        hasUnrecordedFailure = false;
     }
 
     /** Sets the step that verifies the transaction before COMMIT, unless there is one already. */
@@ -113,8 +153,11 @@ public final class Transaction {
 
     /** Throws a TallyException unless the transaction may commit. */
     public void confirm() {
-        if (failedPublish != null) {
-            throw new TallyException("The transaction rolls back, because a publish in it has failed.", failedPublish);
+        if (failedPublish != null && !areFailuresUndone()) {
+            throw new TallyException(
+                    "The transaction rolls back, because a publish in it has failed. "
+                            + "To go on after such a failure, roll back to a savepoint from before it.",
+                    failedPublish);
         }
         try {
             if (lastStep != null) {

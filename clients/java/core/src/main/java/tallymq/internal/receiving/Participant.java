@@ -2,9 +2,11 @@ package tallymq.internal.receiving;
 
 import java.util.List;
 import java.util.Objects;
+import java.util.Optional;
 import tallymq.RejectException;
 import tallymq.SagaCommand.Phase;
 import tallymq.TallyClient;
+import tallymq.TallyException;
 import tallymq.internal.common.Encoded;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Publisher;
@@ -17,15 +19,37 @@ import tallymq.internal.tables.Sql;
 
 /** Answers a saga's commands. The barrier, the handler's effect, the inbox row and the reply commit together. */
 record Participant(Listener.Options options, Database database, Publisher publisher, TallyClient.JsonWriter json) {
+    private static final String NOT_CALLED = "The handler of %s was not called for a saga's command, because ";
+    private static final String NO_PARTICIPANT = NOT_CALLED
+            + "it is no participant, and the saga could repeat its work. "
+            + "Set sagaParticipant on its listener or subscription.";
+    private static final String OTHER_GROUP = NOT_CALLED
+            + "the step's participant is the group %s. If this handler is to run the step, correct one of the groups. "
+            + "If it only observes the commands, let it listen without a transaction.";
+
     /** Runs in place of the handler, in its transaction. */
     interface Around {
         void run(Transaction transaction, BlockedMessages.Try current, TallyClient.PlainHandler handler)
                 throws Exception;
     }
 
-    /** Precedes a call's transaction. Any message but a participant's command goes straight to the handler. */
+    /** Returns an error if the message is a command that the handler would apply without a barrier and a reply. */
+    Optional<TallyException> refusalOf(Received message) {
+        String addressee = SagaProtocol.addressee(message);
+        if (addressee == null) {
+            return Optional.empty();
+        }
+        if (!addressee.equals(options.group())) {
+            return Optional.of(new TallyException(OTHER_GROUP.formatted(options.name(), addressee)));
+        }
+        return options.isSagaParticipant()
+                ? Optional.empty()
+                : Optional.of(new TallyException(NO_PARTICIPANT.formatted(options.name())));
+    }
+
+    /** Precedes a call's transaction. Any message but a command goes straight to the handler. */
     Around prepare(Call call) {
-        if (!options.isSagaParticipant() || !SagaProtocol.isCommand(call.message, options.group())) {
+        if (!SagaProtocol.isCommand(call.message, options.group())) {
             return (transaction, current, handler) -> handler.handle(call.message);
         }
         Command command = SagaProtocol.parse(call.message);
@@ -85,7 +109,7 @@ record Participant(Listener.Options options, Database database, Publisher publis
         return new Barriers(sql, options.group(), options.topic());
     }
 
-    static String stateAfter(Phase phase) {
+    private static String stateAfter(Phase phase) {
         return switch (phase) {
             case ACTION -> "done";
             case COMPENSATION -> "compensated";

@@ -2,7 +2,6 @@ package tallymq.internal.receiving;
 
 import com.google.common.base.Strings;
 import java.lang.System.Logger.Level;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
 import tallymq.DeclineException;
 import tallymq.RejectException;
@@ -19,13 +18,8 @@ import tallymq.internal.receiving.SagaProtocol.Command;
  * entity or publish of the handler survives. It passes the interceptors again, because they may choose the database.
  */
 final class SagaFailures {
-    private static final String UNANSWERED =
-            "The handler of {0} gets the commands of a saga, but does not answer them. "
-                    + "Set sagaParticipant on its listener or subscription.";
-
     private final Listener.Options options;
     private final Publisher publisher;
-    private final AtomicBoolean hasWarned = new AtomicBoolean();
 
     SagaFailures(Listener.Options options, Publisher publisher) {
         this.options = options;
@@ -35,13 +29,7 @@ final class SagaFailures {
     /** Makes an attempt. A decline that is recorded counts as a success. */
     Outcome run(Call call, Function<Call, Outcome> attempt) {
         Received message = call.message;
-        if (!SagaProtocol.isCommand(message, options.group())) {
-            return attempt.apply(call);
-        }
-        if (!options.isSagaParticipant()) {
-            if (!hasWarned.getAndSet(true)) {
-                Problems.LOG.log(Level.WARNING, UNANSWERED, options.name());
-            }
+        if (!options.isSagaParticipant() || !SagaProtocol.isCommand(message, options.group())) {
             return attempt.apply(call);
         }
         try {

@@ -39,10 +39,14 @@ final class SagaProtocol {
 
     private SagaProtocol() {}
 
-    /** For another group, or as a copy on another topic, a command is an ordinary message. */
+    /** Returns the group that must answer a command. A copy on another topic is an ordinary message, and has none. */
+    static @Nullable String addressee(Delivery message) {
+        boolean isOnItsTopic = message.topic().equals(message.headers().get(PREFIX + "topic"));
+        return isOnItsTopic ? message.headers().get(PREFIX + "group") : null;
+    }
+
     static boolean isCommand(Delivery message, String group) {
-        return group.equals(message.headers().get(PREFIX + "group"))
-                && message.topic().equals(message.headers().get(PREFIX + "topic"));
+        return group.equals(addressee(message));
     }
 
     /** Throws a RejectException for a malformed command. */

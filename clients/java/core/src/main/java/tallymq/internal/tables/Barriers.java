@@ -17,8 +17,8 @@ public record Barriers(Sql sql, String group, String topic) {
 
     /** Returns false if the step has a barrier. A concurrent command of the step waits here. */
     public boolean insert(OwnRows own, String step, String state) throws SQLException {
-        String into = "tallymq_barrier (step_id, consumer_group, topic, state) VALUES (?, ?, ?, ?)";
-        return own.runAlone(List.of(sql.insertion(into, step, group, topic, state)))
+        String row = "(step_id, consumer_group, topic, state) VALUES (?, ?, ?, ?)";
+        return own.runAlone(List.of(sql.insertion(TableKey.BARRIERS, row, step, group, topic, state)))
                         .get(0)
                         .changed()
                 == 1;

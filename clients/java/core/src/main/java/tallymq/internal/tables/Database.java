@@ -138,6 +138,17 @@ public final class Database {
         });
     }
 
+    /** Fails if a table has another key. On PostgreSQL each INSERT names its key, which needs no such check. */
+    public void requireKeys(TableKey... keys) {
+        if (!isPostgres) {
+            verifyAtStart(sql -> {
+                for (TableKey key : keys) {
+                    new Schema(sql).requireKey(key);
+                }
+            });
+        }
+    }
+
     /** Like {@link #query}, but unless the start fails fast, a read-only server will do if nothing is written. */
     public <T> T queryAtStart(Query<T> query) {
         try {

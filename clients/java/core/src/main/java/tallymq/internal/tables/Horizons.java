@@ -49,7 +49,8 @@ public record Horizons(Sql sql, String group, String topic) {
     /** Moves a queue's horizon, unless it is later already. */
     public void advance(long queue, long beforeMs, long beforeOffset) throws SQLException {
         sql.insertOrIgnore(
-                "tallymq_pruned (consumer_group, topic, queue, before_ms, before_offset) VALUES (?, ?, ?, 0, 0)",
+                TableKey.HORIZONS,
+                "(consumer_group, topic, queue, before_ms, before_offset) VALUES (?, ?, ?, 0, 0)",
                 group,
                 topic,
                 queue);
@@ -68,7 +69,8 @@ public record Horizons(Sql sql, String group, String topic) {
     public boolean takeLease(String owner, Duration interval) throws SQLException {
         long nowMs = sql.clockMs();
         sql.insertOrIgnore(
-                "tallymq_pruner (consumer_group, topic, owner, until_ms, finished_ms) VALUES (?, ?, '', 0, 0)",
+                TableKey.PRUNERS,
+                "(consumer_group, topic, owner, until_ms, finished_ms) VALUES (?, ?, '', 0, 0)",
                 group,
                 topic);
         String update = "UPDATE tallymq_pruner SET owner = ?, until_ms = ? WHERE " + OWN

@@ -13,8 +13,13 @@ public final class Keepalives {
     private static final String REFUSED =
             "The database refuses TCP keepalive settings, so it may keep the locks of a lost worker for hours: ";
 
-    private final List<String> expressions = new ArrayList<>();
+    private static final String TIMEOUT = "tcp_user_timeout";
+    private static final List<String> PROBES = List.of(
+            atMost("tcp_keepalives_idle", 15), atMost("tcp_keepalives_interval", 5), atMost("tcp_keepalives_count", 3));
+
+    private final Settings.Keepalive settings;
     private final AtomicBoolean isRefused = new AtomicBoolean();
+    private volatile boolean isTimeoutRefused;
 
     /** The transaction has failed only for these settings, which its next run leaves out. */
     public static final class RefusedException extends SQLException {
@@ -26,19 +31,19 @@ public final class Keepalives {
     }
 
     public Keepalives(Settings.Keepalive settings) {
-        if (settings.isOn()) {
-            expressions.add(atMost("tcp_keepalives_idle", 15));
-            expressions.add(atMost("tcp_keepalives_interval", 5));
-            expressions.add(atMost("tcp_keepalives_count", 3));
-        }
-        if (!settings.tcpTimeout().isZero()) {
-            expressions.add(atMost("tcp_user_timeout", settings.tcpTimeout().toMillis()));
-        }
+        this.settings = settings;
     }
 
     /** Returns the expressions that change the settings until the transaction ends. */
     List<String> expressions() {
-        return isRefused.get() ? List.of() : expressions;
+        var expressions = new ArrayList<String>();
+        if (settings.isOn() && !isRefused.get()) {
+            expressions.addAll(PROBES);
+        }
+        if (!settings.tcpTimeout().isZero() && !isTimeoutRefused) {
+            expressions.add(atMost(TIMEOUT, settings.tcpTimeout().toMillis()));
+        }
+        return expressions;
     }
 
     /** Returns the error to throw for a failed statement that had the expressions. */
@@ -48,7 +53,11 @@ public final class Keepalives {
         if (!message.contains("tcp_")) {
             return error;
         }
-        if (!isRefused.getAndSet(true)) {
+        if (message.contains(TIMEOUT)) {
+            // The keepalives stay, and cover most losses.
+            isTimeoutRefused = true;
+            Problems.LOG.log(Level.INFO, "The listeners work without a TCP timeout: " + message);
+        } else if (!isRefused.getAndSet(true)) {
             Problems.LOG.log(Level.WARNING, REFUSED + message);
         }
         return new RefusedException(error);

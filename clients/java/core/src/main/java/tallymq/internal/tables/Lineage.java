@@ -76,7 +76,8 @@ public record Lineage(Sql sql, String own) {
                 sql.rows("SELECT " + now + " - until_ms FROM tallymq_relay WHERE producer_group = ?", name);
         if (ages.isEmpty()) {
             sql.insertOrIgnore(
-                    "tallymq_relay (producer_group, owner, token, until_ms) VALUES (?, ?, " + now + ", " + now + ")",
+                    TableKey.LINEAGE,
+                    "(producer_group, owner, token, until_ms) VALUES (?, ?, " + now + ", " + now + ")",
                     name,
                     kind);
         } else if (Math.abs(ages.get(0).number(0)) >= RENEW_AFTER_MS) {

@@ -14,7 +14,8 @@ public record Markers(Sql sql) {
     /** The state of a row that has taken a marker's key, so that the marker can no longer be inserted. */
     public static final int FENCE = 2;
 
-    private static final String INTO = "tallymq_txn (txn_id, state, created_ms) ";
+    private static final String COLUMNS = "(txn_id, state, created_ms) ";
+    private static final String INTO = "tallymq_txn " + COLUMNS;
 
     /** Fails if a check has fenced the id. */
     public void insert(String id) throws SQLException {
@@ -75,7 +76,8 @@ public record Markers(Sql sql) {
     private Command fences(List<String> ids) {
         // Sorted, so that concurrent inserts of overlapping ids cannot deadlock.
         List<String> sorted = ids.stream().sorted().toList();
-        return sql.insertion(INTO + "VALUES " + Sql.repeat("(?, 2, " + sql.clock() + ")", ids.size()), sorted);
+        return sql.insertion(
+                TableKey.MARKERS, COLUMNS + "VALUES " + Sql.repeat("(?, 2, " + sql.clock() + ")", ids.size()), sorted);
     }
 
     private void replicateReads() throws SQLException {

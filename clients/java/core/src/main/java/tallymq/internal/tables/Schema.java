@@ -6,9 +6,14 @@ import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.sql.SQLException;
 import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
+import java.util.Locale;
 import java.util.Objects;
+import java.util.Set;
 import java.util.regex.Pattern;
+import tallymq.TallyException;
 
 /** Creates and verifies the tables. */
 public record Schema(Sql sql) {
@@ -18,6 +23,25 @@ public record Schema(Sql sql) {
     /** Fails unless the tables exist and can be read. */
     public void require(String... tables) throws SQLException {
         sql.rows("SELECT 1 FROM " + String.join(", ", tables) + " WHERE 1 = 0");
+    }
+
+    /** Fails if a table on MySQL has another key, as after partitioning by time. A view or a hidden table passes. */
+    void requireKey(TableKey key) throws SQLException {
+        String ofTable = " WHERE table_schema = DATABASE() AND table_name = ?";
+        String query =
+                "SELECT index_name, column_name FROM information_schema.statistics" + ofTable + " AND non_unique = 0";
+        var columnsByIndex = new HashMap<String, Set<String>>();
+        for (Sql.Row row : sql.rows(query, key.table)) {
+            columnsByIndex
+                    .computeIfAbsent(row.text(0), unused -> new HashSet<>())
+                    .add(row.text(1).toLowerCase(Locale.ROOT));
+        }
+        if (columnsByIndex.containsValue(Set.of(key.columns.split(", ")))) {
+            return;
+        }
+        if (sql.exists("SELECT 1 FROM information_schema.tables" + ofTable + " AND table_type <> 'VIEW'", key.table)) {
+            throw new TallyException(key.requirement());
+        }
     }
 
     /** Fails if row-level security may hide rows. Setting row_security for the role declares that it hides none. */

@@ -5,7 +5,6 @@ import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
-import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
@@ -290,15 +289,6 @@ public record Sql(Connection connection, boolean isPostgres, boolean mayMerge) {
         }
     }
 
-    /** Like {@link #rows}, for a query that no index bounds. The driver ends it after the limit. */
-    List<Row> rowsWithin(Duration limit, String text, Object... parameters) throws SQLException {
-        try (var statement = connection.prepareStatement(text)) {
-            statement.setQueryTimeout((int) limit.toSeconds());
-            bind(statement, parameters);
-            return readRows(statement.executeQuery());
-        }
-    }
-
     private static List<Row> readRows(ResultSet result) throws SQLException {
         try (result) {
             int width = result.getMetaData().getColumnCount();
@@ -343,14 +333,20 @@ public record Sql(Connection connection, boolean isPostgres, boolean mayMerge) {
         return "(" + repeat(id(), ids.size()) + ")";
     }
 
-    int insertOrIgnore(String into, Object... parameters) throws SQLException {
-        return run(insertion(into, parameters)).changed();
+    int insertOrIgnore(TableKey key, String columnsAndValues, Object... parameters) throws SQLException {
+        return run(insertion(key, columnsAndValues, parameters)).changed();
     }
 
-    /** Returns the statement of {@link #insertOrIgnore}. */
-    Command insertion(String into, Object... parameters) {
+    /**
+     * Returns an INSERT that skips a row whose key exists. PostgreSQL refuses it if the table has another key. MySQL
+     * accepts any key, and also skips a row for other errors, so there only a read proves a duplicate.
+     */
+    Command insertion(TableKey key, String columnsAndValues, Object... parameters) {
+        String into = key.table + " " + columnsAndValues;
         return Command.update(
-                isPostgres ? "INSERT INTO " + into + " ON CONFLICT DO NOTHING" : "INSERT IGNORE INTO " + into,
+                isPostgres
+                        ? "INSERT INTO " + into + " ON CONFLICT (" + key.columns + ") DO NOTHING"
+                        : "INSERT IGNORE INTO " + into,
                 parameters);
     }
 

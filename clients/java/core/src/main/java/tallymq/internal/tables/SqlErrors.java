@@ -1,7 +1,6 @@
 package tallymq.internal.tables;
 
 import java.sql.SQLException;
-import java.sql.SQLTimeoutException;
 import java.util.Optional;
 import tallymq.TallyException;
 import tallymq.internal.common.Causes;
@@ -38,12 +37,6 @@ public final class SqlErrors {
         return has(error, "55P03|57014|1205|1969|3572");
     }
 
-    /** Returns whether JDBC's query timeout, or the server's own limit, has ended a statement. */
-    public static boolean isQueryTimeout(Throwable error) {
-        return has(error, "57014|1969|3024")
-                || Causes.of(error, SQLTimeoutException.class).findAny().isPresent();
-    }
-
     public static boolean isLostConnection(Throwable error) {
         return has(error, "08...|57P0.|1053|1927");
     }
@@ -61,6 +54,11 @@ public final class SqlErrors {
         return has(error, "23505|1062");
     }
 
+    /** Returns whether an earlier error has aborted a transaction on PostgreSQL. */
+    static boolean isAborted(Throwable error) {
+        return has(error, "25P02");
+    }
+
     static boolean isMissingSavepoint(Throwable error) {
         return has(error, "3B001|25P01|1305");
     }
@@ -69,7 +67,12 @@ public final class SqlErrors {
         return has(error, "42P01|1146");
     }
 
-    public static boolean isForbidden(Throwable error) {
+    /** Returns whether PostgreSQL has not found the key that ON CONFLICT names. */
+    public static boolean isMissingKey(Throwable error) {
+        return has(error, "42P10");
+    }
+
+    static boolean isForbidden(Throwable error) {
         return has(error, "42501|1142|1143");
     }
 
@@ -78,6 +81,9 @@ public final class SqlErrors {
         String text = "TallyMQ cannot use the database: ";
         if (isMissingTable(error)) {
             text = "A table of TallyMQ is missing. Run `tallymq migrate`, or set tallymq.create-tables: ";
+        } else if (isMissingKey(error)) {
+            text = "A table of TallyMQ lacks its primary key, as after partitioning by time. "
+                    + "Restore that key, and partition the table only by its columns: ";
         } else if (isForbidden(error)) {
             text = "TallyMQ needs SELECT, INSERT, UPDATE and DELETE on its tables: ";
         } else if (String.valueOf(error.getMessage()).startsWith("sql injection violation")) {
