@@ -24,6 +24,7 @@ export type {
   PublishOptions,
   RunningHandler,
   SagaCommand,
+  SendOptions,
   TallyOptions,
   Testing,
   Topic,

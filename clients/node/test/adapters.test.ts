@@ -131,7 +131,7 @@ for (const stack of STACKS) {
         await service.write(proxy, caller);
         if (++waiting === callers.length) wake();
         await allWaiting;
-        if (caller === "bad") return assert.rejects(service.tally.publish(proxy, service.name, 1n));
+        if (caller === "bad") return assert.rejects(service.tally.publish(proxy, service.name, undefined));
         await Promise.all([service.publish(proxy, `${caller}1`), service.publish(proxy, `${caller}2`)]);
         if (caller === "declined") await fail();
       };
@@ -175,7 +175,8 @@ for (const stack of STACKS) {
         (tx: unknown) => assert.rejects(unstarted.publish(tx, service.name, 1), /has not started/),
         (tx: unknown) => assert.rejects(closed.publish(tx, service.name, 1), /is closed/),
         (tx: unknown) => assert.rejects(service.tally.publish(tx, "missing", 1), { code: "UNKNOWN_TOPIC" }),
-        (tx: unknown) => assert.rejects(service.tally.publish(tx, service.name, 1n), /cannot be written as JSON/),
+        (tx: unknown) =>
+          assert.rejects(service.tally.publish(tx, service.name, undefined), /cannot be written as JSON/),
       ];
       for (const mistake of mistakes) {
         let hasCaught = false;
@@ -190,6 +191,40 @@ for (const stack of STACKS) {
       }
       assert.deepEqual(await service.received(), []);
       assert.deepEqual(await service.rows(), []);
+    });
+
+    test("a handler fails after a caught failure of a publish, unless a savepoint has undone it", async (t) => {
+      const service = await Service.start(t, stack, { mode: "test" });
+      const { tally } = service;
+      const publishBadly = (tx: unknown) => tally.publish(tx, service.topic, "keyless");
+      const mistakes: Record<string, [(tx: unknown) => Promise<unknown>, RegExp]> = {
+        own: [publishBadly, /needs the option `key`/],
+        pool: [() => service.publish(service.stack.pool, "a"), /needs an open transaction/],
+        none: [() => service.publish(undefined, "a"), /must be your transaction/],
+        released: [(tx) => service.savepoint(tx, (inner) => publishBadly(inner).catch(String)), /option `key`/],
+      };
+      for (const [name, [mistake, cause]] of Object.entries(mistakes)) {
+        tally.handle(name, async (_, tx) => {
+          await service.write(tx, name);
+          await mistake(tx).catch(String);
+          await service.publish(tx, name);
+        });
+        await assert.rejects(tally.testing().deliver(name, "a"), cause);
+      }
+      tally.handle("undone", async (_, tx) => {
+        await assert.rejects(service.savepoint(tx, publishBadly));
+        await service.write(tx, "undone");
+      });
+      await tally.testing().deliver("undone", "a");
+      assert.deepEqual(await service.rows(), ["undone"]);
+      assert.deepEqual(await tally.testing().published(), []);
+    });
+
+    test("a handler's publish that is not awaited commits with it", async (t) => {
+      const service = await Service.start(t, stack, { mode: "test" });
+      service.tally.handle(service.topic, (_, tx) => void service.publish(tx, "reply"));
+      await service.tally.testing().deliver(service.topic, "a");
+      assert.equal((await service.tally.testing().published()).length, 1);
     });
 
     test("a publish that a rollback overtakes is not sent", async (t) => {
@@ -461,6 +496,28 @@ for (const stack of IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS) {
     assert.deepEqual(await service.rows(), ["next"]);
   });
 
+  test(`${stack} stores or refuses each write that outlives a successful handler`, async (t) => {
+    const service = await Service.start(t, stack, { mode: "test" }, 1);
+    const [resumed, resume] = latch();
+    let stored = 0;
+    let branches: Promise<void>[] = [];
+    const keepWriting = async (tx: unknown) => {
+      for (; ; stored++) await service.write(tx, "in time");
+    };
+    service.tally.handle(service.topic, (_, tx) => {
+      branches = [keepWriting(tx), resumed.then(() => keepWriting(tx))].map((branch) => assert.rejects(branch));
+    });
+    await service.tally.testing().deliver(service.topic, "a");
+    // The connection's next transaction would take a late write with it.
+    const next = service.transaction(async () => {
+      resume();
+      await Promise.all(branches);
+      await fail();
+    });
+    await assert.rejects(next, /out of stock/);
+    assert.equal((await service.rows()).length, stored);
+  });
+
   test(`${stack} refuses a write after its connection was lost and replaced`, async (t) => {
     const service = await Service.create(t, stack, {}, 2);
     const [ended, end] = latch();
@@ -473,6 +530,36 @@ for (const stack of IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS) {
     await assert.rejects(lost);
     await ended;
     assert.deepEqual(await service.rows(), []);
+  });
+}
+
+for (const stack of STACKS.filter((name) => ["knex", "sequelize", "typeorm"].includes(name))) {
+  test(`${stack} refuses a handler's second transaction, unless the handler allows it`, async (t) => {
+    const service = await Service.start(t, stack, { mode: "test" }, 2);
+    const other = await Service.start(t, stack, { mode: "test" });
+    const { tally } = service;
+    const writeApart = ({ stack: { pool } }: Service, label: string) =>
+      (pool as { transaction(work: (tx: unknown) => unknown): Promise<unknown> }).transaction((tx) =>
+        service.write(tx, label),
+      );
+    tally.handle("thrown", () => writeApart(service, "thrown"));
+    tally.handle("caught", () => writeApart(service, "caught").catch(String));
+    tally.handle("allowed", () => writeApart(service, "allowed"), { allowNewTransactions: true });
+    const [resumed, resume] = latch();
+    let later: Promise<unknown> | undefined;
+    tally.handle("right", async (_, tx) => {
+      await service.savepoint(tx, (inner) => service.write(inner, "nested"));
+      await other.transaction((own) => other.write(own, "elsewhere"));
+      await tally.migrate();
+      later = resumed.then(() => writeApart(service, "later"));
+    });
+    for (const topic of ["thrown", "caught"]) {
+      await assert.rejects(tally.testing().deliver(topic, "a"), /second transaction.*allowNewTransactions/);
+    }
+    for (const topic of ["allowed", "right"]) await tally.testing().deliver(topic, "a");
+    resume();
+    await later;
+    assert.deepEqual(await service.rows(), ["allowed", "later", "nested"]);
   });
 }
 
@@ -593,6 +680,12 @@ if (IS_POSTGRES) {
     assert.deepEqual(await service.rows(), ["a"]);
   });
 
+  test("a statement that fails just before the COMMIT is not taken for a success", async (t) => {
+    const service = await Service.create(t);
+    const transaction = service.transaction(async (tx) => void service.sql("SELECT missing", tx).catch(String));
+    await assert.rejects(transaction, /Nothing has committed/);
+  });
+
   test("a bare connection is the pool's own, and is closed after RetryLater", async (t) => {
     const known = new WeakSet<object>();
     const pool = new (await import("pg")).Pool({ connectionString: DATABASE_URL });
@@ -637,6 +730,6 @@ if (IS_POSTGRES) {
       await fail();
     });
     await assert.rejects(failed, /out of stock/);
-    for (const write of late) await assert.rejects(async () => write(), /has already failed/);
+    for (const write of late) await assert.rejects(async () => write(), /has already ended/);
   });
 }

@@ -163,7 +163,7 @@ if (IS_POSTGRES) {
 
   test("only a handler's transaction gets the keepalives, and stricter values stay", { concurrency: true }, (t) =>
     onEachStack(t, async (t, stack) => {
-      const service = await Service.start(t, stack, { databaseTcpTimeoutMs: 30_000 }, 1);
+      const service = await Service.start(t, stack, {}, 1);
       await service.sql("SET tcp_keepalives_interval = 2");
       const before = await select(service, SETTINGS, service.stack.pool);
       let inside = "";
@@ -176,20 +176,53 @@ if (IS_POSTGRES) {
     }),
   );
 
+  /** Returns a statement after which the transaction may not change the settings that match the pattern. */
+  async function prepareRefusal(service: Service, pattern: string): Promise<string> {
+    await service.sql(`CREATE SCHEMA ${service.name}`);
+    await service.sql(`
+      CREATE FUNCTION ${service.name}.set_config(name text, value text, is_local boolean) RETURNS text AS '
+        BEGIN
+          IF name LIKE ''${pattern}'' THEN RAISE ''cannot set %'', name; END IF;
+          RETURN pg_catalog.set_config(name, value, is_local);
+        END' LANGUAGE plpgsql`);
+    return `SET LOCAL search_path = ${service.name}, pg_catalog, public`;
+  }
+
+  test("a server that refuses only the TCP timeout keeps the keepalives, without a warning", async (t) => {
+    const service = await Service.start(t);
+    const refuse = await prepareRefusal(service, "tcp_user_timeout");
+    const { adapter } = service.stack;
+    const { query } = adapter;
+    adapter.query = async (tx, statement) => {
+      if (statement.text.includes("INTO tallymq_inbox")) await service.sql(refuse, tx);
+      return query(tx, statement);
+    };
+    let inside = "";
+    await service.tally.send(service.topic, "a", { key: "k" });
+    await service.received(async (_, tx) => {
+      inside = await select(service, SETTINGS, tx);
+    });
+    assert.equal(inside, "15 5 3 0");
+    assert.deepEqual(service.logs, []);
+  });
+
+  test("the TCP timeout can be turned off alone", async (t) => {
+    const service = await Service.start(t, "driver", { databaseTcpTimeoutMs: 0 });
+    let inside = "";
+    await service.tally.send(service.topic, "a", { key: "k" });
+    await service.received(async (_, tx) => {
+      inside = await select(service, SETTINGS, tx);
+    });
+    assert.equal(inside, "15 5 3 0");
+  });
+
   test("a refusal of the keepalives is one warning, and no other error is taken for it", { concurrency: true }, (t) =>
     onEachStack(t, async (t, stack) => {
       const service = await Service.start(t, stack);
       const { adapter } = service.stack;
       const { query } = adapter;
       const faults = ["SET LOCAL ROLE pg_monitor"];
-      await service.sql(`CREATE SCHEMA ${service.name}`);
-      await service.sql(`
-        CREATE FUNCTION ${service.name}.set_config(name text, value text, is_local boolean) RETURNS text AS '
-          BEGIN
-            IF name LIKE ''tcp%'' THEN RAISE ''cannot set %'', name; END IF;
-            RETURN pg_catalog.set_config(name, value, is_local);
-          END' LANGUAGE plpgsql`);
-      const refuse = `SET LOCAL search_path = ${service.name}, pg_catalog, public`;
+      const refuse = await prepareRefusal(service, "tcp%");
       adapter.query = async (tx, statement) => {
         if (statement.text.includes("INTO tallymq_inbox")) await service.sql(faults.pop() ?? refuse, tx);
         return query(tx, statement);

@@ -1,6 +1,8 @@
 // What does not depend on the driver or ORM, and is not part of the conformance suite.
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
+import { once } from "node:events";
+import { type AddressInfo, createServer } from "node:net";
 import { test } from "node:test";
 import {
   type Adapter,
@@ -8,6 +10,7 @@ import {
   type Message,
   noDatabase,
   Postpone,
+  Reject,
   RetryLater,
   Tally,
   type TallyOptions,
@@ -36,6 +39,9 @@ test("a wrong setting is named", async (t) => {
     [{ tls: { caFile: "missing.pem" } }, /`tls` is wrong.*missing.pem/],
     [{ tls: { keyFile: "-----BEGIN PRIVATE KEY-----" } }, /must be a path/],
     [{ tokenFile: "missing" }, /`tokenFile` is unusable.*missing/],
+    [{ token: "a", nodes: [NOWHERE, "mq.invalid:7070"] }, /only over TLS or loopback.*mq.invalid/],
+    [{ tokenFile: "a", nodes: ["127.0.0.1.invalid:7070"] }, /only over TLS or loopback/],
+    [{ refuseRenamed: false }, /always refused/],
     [{ token: "a", tokenFile: "b" }, /either `token` or `tokenFile`/],
     [{ database: undefined }, /passes `noDatabase`/],
     [{ failFast: "false" }, /`failFast` must be true or false/],
@@ -47,6 +53,13 @@ test("a wrong setting is named", async (t) => {
     const options = { service: name, nodes: NODES, database: stack.adapter, ...mistake } as TallyOptions<unknown>;
     await assert.rejects(async () => new Tally(options).start(), cause);
   }
+  const right = [
+    { token: "a", nodes: ["localhost:1", "127.1.2.3:1", "[::1]:1"] },
+    { token: "a", nodes: ["mq.invalid:7070"], tls: true },
+    { refuseRenamed: true },
+  ];
+  for (const options of right)
+    assert.doesNotThrow(() => new Tally({ service: name, database: noDatabase, ...options }));
   await assert.rejects(tally.send(topic, "early"), /has not started/);
   assert.throws(() => tally.handle(topic, () => {}, { concurrency: 0 }), /`concurrency` must be/);
   const mailer = new Tally({ service: name, database: noDatabase });
@@ -60,6 +73,23 @@ test("a wrong setting is named", async (t) => {
   t.after(() => undeclared.close());
   undeclared.handle({ name, order: "none" }, () => {});
   await assert.rejects(undeclared.start(), /another order/);
+});
+
+test("a token without TLS does not pass through a proxy", async (t) => {
+  const { grpc_proxy: before } = process.env;
+  t.after(() => {
+    if (before === undefined) delete process.env.grpc_proxy;
+    else process.env.grpc_proxy = before;
+  });
+  const server = createServer((socket) => socket.destroy()).listen(0, "127.0.0.1");
+  t.after(() => server.close());
+  await once(server, "listening");
+  process.env.grpc_proxy = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const link = await proxy(t);
+  const tally = new Tally({ service: "shop", nodes: [link.address], database: noDatabase, token: "a:b" });
+  t.after(() => tally.close());
+  // The node itself answers, whether it checks tokens or not.
+  await tally.start().catch((error) => assert.equal(error.code, "UNAUTHENTICATED"));
 });
 
 test("missing tables stop the start, migrations run at once, and another database is refused", async (t) => {
@@ -302,7 +332,7 @@ test("a participant reports the commands that it must give up", async (t) => {
   tally.handle(name, obey, { sagaParticipant: true });
   const headersFor = (group: string) => ({ "tallymq-saga-group": group, "tallymq-saga-topic": name });
   await tally.send(name, "malformed", { key: "k", headers: headersFor(name) });
-  await tally.send(name, "for another group", { key: "k", headers: headersFor("other") });
+  await tally.send(name, "a copy", { key: "k", headers: { ...headersFor(name), "tallymq-saga-topic": "other" } });
   await starter.ask("a", "action");
   assert.match(service.logs.join(), /dead letter.*malformed/);
   assert.deepEqual(await starter.ask("a", "compensation"), { outcome: "failed", detail: "too late" });
@@ -313,7 +343,7 @@ test("a participant reports the commands that it must give up", async (t) => {
   assert.match(JSON.stringify(await starter.ask("c", "action")), /"failed".*barrier pruned/);
   assert.match(JSON.stringify(await starter.ask("c", "compensation")), /"failed".*barrier pruned/);
   assert.deepEqual(await starter.ask("a", "confirmation"), { outcome: "confirmed", detail: null });
-  assert.deepEqual(calls, ["for another group", "action", "compensation", "confirmation"]);
+  assert.deepEqual(calls, ["a copy", "action", "compensation", "confirmation"]);
 });
 
 test("an action whose reply is refused is rolled back, and uses an attempt", async (t) => {
@@ -346,9 +376,15 @@ test("an action that ends its transaction is reported as failed, since its work 
   assert.equal((await starter.ask("b", "action"))?.outcome, "failed");
 });
 
-test("a returned Decline or Postpone counts as thrown", async (t) => {
+test("a returned verdict or error counts as thrown", async (t) => {
   const service = await Service.start(t, "driver", { mode: "test" });
-  for (const verdict of [new Decline("closed"), new Postpone(1_000)]) {
+  for (const verdict of [
+    new Decline("closed"),
+    new Postpone(1_000),
+    new Reject("no"),
+    new RetryLater("no", 1),
+    new Error(),
+  ]) {
     service.tally.handle(verdict.name, (_, tx) => service.write(tx, "a").then(() => verdict));
     await assert.rejects(service.tally.testing().deliver(verdict.name, "a"), verdict);
   }
@@ -430,6 +466,23 @@ if (IS_POSTGRES) {
     );
     assert.deepEqual(await service.rows(), ["escaped"]);
     assert.match(service.logs.join(), /dead letter.*has ended its transaction/);
+  });
+
+  test("a transaction that may be open on another member of a cluster gets no fence", async (t) => {
+    const service = await Service.start(t);
+    const [{ version } = {}] = await service.sql("SELECT version() AS version");
+    // Only MariaDB lets a session have its own server_id, and so pass for another member.
+    if (!String(version).includes("MariaDB")) return;
+    const fences = async () => (await service.sql("SELECT 1 FROM tallymq_txn WHERE state = 2")).length;
+    const before = await fences();
+    await service.transaction(async (tx) => {
+      await service.sql("SET SESSION server_id = 77", tx);
+      // The other members do not see its marker.
+      await assert.rejects(service.savepoint(tx, (inner) => service.publish(inner, "a").then(() => assert.fail())));
+      assert.equal(await service.tally.flush(300), false);
+      assert.equal(await fences(), before);
+    });
+    await service.tally.close(0);
   });
 
   test("a publish takes no snapshot", async (t) => {

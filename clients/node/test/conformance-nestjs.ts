@@ -23,7 +23,7 @@ export async function createApplication(
       onModuleDestroy: () => emit("resource", { open: false }),
     };
   };
-  const imports = [TallyModule.forRootAsync({ useFactory: () => ({ ...options, startHandlers: "when-ready" }) })];
+  const imports = [TallyModule.forRootAsync({ useFactory: () => options })];
   const providers = [{ provide: "resource", inject: [Tally], useFactory }];
   const app = NestFactory.createApplicationContext({ module: class App {}, imports, providers }, { logger: false });
   return { tally: await client, start: () => app, close: async () => (await app).close() };

@@ -14,7 +14,6 @@ export interface Start {
   lease_ms: number;
   check_after_ms: number;
   group?: string;
-  refuse_renamed?: boolean;
   other_topic?: string;
   saga_topics?: string[];
   key_runs?: boolean;
@@ -71,7 +70,6 @@ export async function createService(settings: Start, handler: Handler<unknown>):
     timeoutMs: settings.timeout_ms,
     circuitBreaker: settings.circuit_breaker,
     failFast: settings.fail_fast,
-    refuseRenamed: settings.refuse_renamed,
     mode: settings.mode,
     tracing: settings.tracing,
     databaseKeepalive: settings.database_keepalive,

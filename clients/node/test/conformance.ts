@@ -18,10 +18,11 @@ import { run } from "./stacks.js";
 type Step =
   | { command: "sql" | "pool_sql"; id: string; sql: string }
   | { command: "publish"; id: string; topic: string; key: string; label: string }
+  | { command: "plain_publish"; id: string; topic: string; key: string; label: string; immediate: boolean }
   | { command: "return"; id: string; result?: unknown }
   | { command: "postpone"; id: string; delay_ms: number }
   | { command: "decline"; id: string; reason: string }
-  | { command: "throw" | "fatal" | "reject"; id: string };
+  | { command: "throw" | "fatal" | "reject" | "return_reject"; id: string };
 type Request = { id: string; traceparent?: string } & (
   | { command: "begin" | "read" }
   | ({ command: "send"; topic: string; key: string } & Content)
@@ -41,6 +42,7 @@ async function runSteps({ stack, tally }: Service, id: string, tx: unknown, sign
   let lastError: unknown = new Error("thrown on request");
   for await (const step of steps as AsyncIterable<Step>) {
     if (step.command === "return") return step.result;
+    if (step.command === "return_reject") return new Reject("rejected on request");
     if (step.command === "postpone") throw new Postpone(step.delay_ms);
     if (step.command === "decline") throw new Decline(step.reason);
     if (step.command === "throw") throw lastError;
@@ -51,6 +53,8 @@ async function runSteps({ stack, tally }: Service, id: string, tx: unknown, sign
       if (step.command === "pool_sql") await run(stack, stack.pool, step.sql);
       if (step.command === "publish")
         await tally.publish(tx, step.topic, { label: step.label }, { key: step.key, signal });
+      if (step.command === "plain_publish")
+        await tally.send(step.topic, { label: step.label }, { key: step.key, immediate: step.immediate });
       emit("ready", { id });
     } catch (error) {
       lastError = error;
@@ -74,7 +78,8 @@ async function start(settings: Start): Promise<Service | undefined> {
     // With a time limit, the handler stands for a hung call, which ignores its signal.
     const signal = settings.handler_timeout_ms ? new AbortController().signal : message.signal;
     const result = await runSteps(service, id, tx, signal);
-    message.saga?.setResult(result);
+    if (result instanceof Reject) return result;
+    return message.saga?.setResult(result);
   });
   try {
     await service.start();
@@ -88,16 +93,23 @@ async function start(settings: Start): Promise<Service | undefined> {
   return service;
 }
 
+/** The transaction has failed before its COMMIT, so nothing has committed. */
+class Uncommitted extends Error {}
+
 async function transact(service: Service, id: string): Promise<void> {
   const canceller = new AbortController();
   cancellers.set(id, canceller);
+  let isCommitting = false;
   try {
     await service.stack.adapter.transaction(async (tx) => {
       emit("ready", { id });
       await runSteps(service, id, tx, canceller.signal);
       // PostgreSQL answers the COMMIT of an aborted transaction with a rollback, which `pg` reports as a success.
       await run(service.stack, tx, "SELECT 1");
+      isCommitting = true;
     });
+  } catch (error) {
+    throw isCommitting ? error : new Uncommitted(String(error));
   } finally {
     cancellers.delete(id);
   }
@@ -112,14 +124,14 @@ function perform(service: Service, request: Request): Promise<unknown> {
   return transact(service, request.id);
 }
 
-/** The application owns the transaction, and cannot tell from an error whether it has committed. */
+/** The application owns the transaction, and cannot tell from an error of its COMMIT whether it has committed. */
 async function serve(service: Service, request: Request): Promise<void> {
   const { id, traceparent } = request;
   try {
     await context.with(propagation.extract(ROOT_CONTEXT, { traceparent }), () => perform(service, request));
     emit("ended", { id, outcome: "committed" });
   } catch (error) {
-    emit("ended", { id, outcome: "unknown", error: String(error) });
+    emit("ended", { id, outcome: error instanceof Uncommitted ? "failed" : "unknown", error: String(error) });
   }
 }
 
@@ -146,7 +158,7 @@ async function stop({ stack, close, isStopLimited }: Service): Promise<void> {
 }
 
 async function main(): Promise<void> {
-  emit("hello", { lacks: ["retry_policy"] });
+  emit("hello", { lacks: ["retry_policy", "own_transactions"] });
   let service: Service | undefined;
   for await (const line of createInterface({ input: process.stdin })) {
     const command: Command = JSON.parse(line);

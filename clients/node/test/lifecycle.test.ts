@@ -59,29 +59,28 @@ for (const [place, arrange] of Object.entries(PLACES)) {
         onModuleInit: () => tally.handle(service.topic, handle),
         async onApplicationBootstrap() {
           await tally.start();
-          assert.deepEqual(tally.health().problems, ["The handlers wait for the application to start."]);
+          assert.match(tally.health().problems.join(), /^The handlers wait.*onApplicationBootstrap.*"early"/);
           events.push("opened");
         },
         onModuleDestroy: () => events.push("closed"),
       };
     });
-    const app = await start(arrange(messaging(service, { startHandlers: "when-ready" }), providers));
+    const app = await start(arrange(messaging(service), providers));
     await begun;
-    if (IS_BEFORE_NEST_11) await app.get(Tally).stopHandlers();
     await app.close();
     assert.deepEqual(events, ["opened", "handler begins", "handler ends", "closed"]);
     assert.deepEqual(service.logs, []);
   });
 }
 
-test("by default, a start hook can wait for a message", async (t) => {
+test("with early handlers, a start hook can wait for a message", async (t) => {
   const service = await Service.create(t);
   const [handled, handle] = latch();
   const providers = hooks((tally) => ({
     onModuleInit: () => tally.handle(service.topic, handle),
     onApplicationBootstrap: () => tally.send(service.topic, "a", { key: "k" }).then(() => handled),
   }));
-  const app = await start({ imports: [messaging(service)], providers });
+  const app = await start({ imports: [messaging(service, { startHandlers: "early" })], providers });
   t.after(() => app.close());
   assert.equal(app.get(Tally).health().ready, true);
 });
@@ -122,10 +121,10 @@ test("the last request's message is decided before a pool that closes earlier th
   assert.deepEqual(await service.received(), ["a"]);
 });
 
-test("a handler's missing topic fails a later start too, and so does a wrong value", async (t) => {
+test("a handler's missing topic fails the start, and so does a wrong value", async (t) => {
   const service = await Service.create(t);
   const providers = hooks((tally) => ({ onModuleInit: () => tally.handle("missing", () => {}) }));
-  const imports = [messaging(service, { startHandlers: "when-ready" })];
+  const imports = [messaging(service)];
   await assert.rejects(start({ imports, providers }), { code: "UNKNOWN_TOPIC" });
   await assert.rejects(start({ imports: [messaging(service, { startHandlers: "late" as never })] }), /`startHandlers`/);
 });
@@ -154,7 +153,7 @@ test("two clients in one application each start their handlers, and hide none of
   const imports = services.map((service) => {
     const useFactory = (tally: Tally) => clients.push(tally);
     const providers = [{ provide: service.name, inject: [Tally], useFactory }];
-    return { module: class Feature {}, imports: [messaging(service, { startHandlers: "when-ready" })], providers };
+    return { module: class Feature {}, imports: [messaging(service)], providers };
   });
   const app = await start({ imports, providers: [{ provide: "hooks", useValue: "the application's" }] });
   t.after(() => app.close());
@@ -165,7 +164,7 @@ test("two clients in one application each start their handlers, and hide none of
 test("a stub can replace the client", async (t) => {
   const service = await Service.create(t);
   const stub = { publish: async () => {} };
-  const imports = [messaging(service, { migrate: true, startHandlers: "when-ready" })];
+  const imports = [messaging(service, { migrate: true })];
   const app = await Test.createTestingModule({ imports }).overrideProvider(Tally).useValue(stub).compile();
   await app.init();
   assert.equal(app.get(Tally), stub);

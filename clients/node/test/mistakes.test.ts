@@ -1,45 +1,76 @@
 // A handler's mistakes that would otherwise be acknowledged in silence.
 import assert from "node:assert/strict";
-import { Readable } from "node:stream";
-import { type TestContext, test } from "node:test";
+import { PassThrough, Readable } from "node:stream";
+import { test } from "node:test";
+import { setImmediate, setTimeout } from "node:timers/promises";
 import { inspect } from "node:util";
 import { of } from "rxjs";
-import { type Handler, noDatabase, Reject, RetryLater } from "tallymq";
+import { type Handler, noDatabase, Reject } from "tallymq";
+import { open } from "./stacks.js";
 import { Starter } from "./starter.js";
-import { IS_POSTGRES, Service, waitFor } from "./support.js";
+import { DATABASE_URL, IS_POSTGRES, latch, Service, waitFor } from "./support.js";
 
 async function* credit() {}
 
-test("a generator function fails its attempt", async (t) => {
-  const { tally } = await Service.start(t, "driver", { database: noDatabase, mode: "test" });
-  for (const [topic, handler] of Object.entries({ plain: function* () {}, async: credit, bound: credit.bind(null) })) {
-    tally.handle(topic, handler);
-    await assert.rejects(tally.testing().deliver(topic, "a"), /generator function.*async function/);
+test("a handler fails if it returns work that has not run", async (t) => {
+  const { tally, stack } = await Service.start(t, "kysely", { mode: "test" });
+  const typeorm = (await Service.create(t, "typeorm")).stack.pool as import("typeorm").EntityManager;
+  const kysely = stack.pool as import("kysely").Kysely<{ account: { id: string } }>;
+  const results: [() => unknown, RegExp][] = [
+    [() => of(1), /an Observable.*lastValueFrom/],
+    [credit, /a generator/],
+    [() => credit, /a function/],
+    [() => Readable.from([]), /an unfinished stream/],
+    [() => new PassThrough().pipe(new PassThrough()).resume(), /an unfinished stream/],
+    [() => kysely.deleteFrom("account"), /a query builder/],
+    [() => [null, kysely.deleteFrom("account")], /a query builder/],
+    [() => typeorm.createQueryBuilder().delete(), /a query builder/],
+    [() => [null, setImmediate().then(() => assert.fail("no account"))], /no account/],
+  ];
+  for (const [place, [handler, cause]] of results.entries()) {
+    tally.handle(`topic${place}`, handler);
+    await assert.rejects(tally.testing().deliver(`topic${place}`, "a"), cause);
   }
 });
 
-test("any other lazy result is one warning for each handler", async (t) => {
-  const { tally, logs, stack } = await Service.start(t, "kysely", { mode: "test" });
-  const typeorm = (await Service.create(t, "typeorm")).stack.pool as import("typeorm").EntityManager;
-  const kysely = stack.pool as import("kysely").Kysely<{ account: { id: string } }>;
-  const results: [unknown, RegExp][] = [
-    [of(1), /an Observable.*lastValueFrom/],
-    [credit(), /a generator/],
-    [credit, /a function/],
-    [Readable.from([]), /a stream/],
-    [[Promise.resolve()], /a list of promises/],
-    [kysely.deleteFrom("account"), /a query builder/],
-    [typeorm.createQueryBuilder().delete(), /a query builder/],
-    [{ subscribe() {}, execute() {} }, /^$/],
-    [[null], /^$/],
+test("a handler commits if its result only resembles such work, or is a list of promises", async (t) => {
+  const service = await Service.start(t, "driver", { mode: "test" });
+  // As a logger of winston, which its methods return.
+  const logger = new PassThrough();
+  logger.pipe(new PassThrough());
+  const finished = Readable.from([]);
+  await finished.toArray();
+  const handlers: Handler<unknown>[] = [
+    () => ({ subscribe() {}, execute() {} }),
+    () => logger,
+    () => finished,
+    (_, tx) => ["a", "b"].map((label) => setTimeout(20).then(() => service.write(tx, label))),
   ];
-  for (const [place, [result, warning]] of results.entries()) {
-    tally.handle(`topic${place}`, async () => result);
-    await tally.testing().deliver(`topic${place}`, "a");
-    assert.match(logs.splice(0).join(), warning);
-    await tally.testing().deliver(`topic${place}`, "b");
-    assert.deepEqual(logs, []);
+  for (const [place, handler] of handlers.entries()) {
+    service.tally.handle(`topic${place}`, handler);
+    await service.tally.testing().deliver(`topic${place}`, "a");
   }
+  assert.deepEqual(await service.rows(), ["a", "b"]);
+});
+
+test("`send` is refused inside a handler's transaction, unless it is immediate", async (t) => {
+  const { tally } = await Service.start(t, "driver", { mode: "test" });
+  const mailer = (await Service.start(t, "driver", { mode: "test", database: noDatabase })).tally;
+  const [resumed, resume] = latch();
+  let later: Promise<unknown> | undefined;
+  tally.handle("plain", () => tally.send("mails", "plain"));
+  tally.handle("right", async () => {
+    await tally.send("mails", "immediate", { immediate: true });
+    later = resumed.then(() => tally.send("mails", "later"));
+  });
+  mailer.handle("right", () => mailer.send("mails", "without a database"));
+  await assert.rejects(tally.testing().deliver("plain", "a"), /`publish\(tx.*`immediate: true`/);
+  await tally.testing().deliver("right", "a");
+  await mailer.testing().deliver("right", "a");
+  resume();
+  await later;
+  const payloads = (await tally.testing().published()).map(({ payload }) => payload);
+  assert.deepEqual(payloads, ["immediate", "later"]);
 });
 
 test("a dead letter names the errors inside an AggregateError, without a statement's values", async (t) => {
@@ -55,54 +86,38 @@ test("a dead letter names the errors inside an AggregateError, without a stateme
   assert.doesNotMatch(inspect([service.logs, service.logged], { depth: null }), /top secret/);
 });
 
-/** Starts a service with a participant, whose own topic has a handler without the option. */
-async function startMixed(t: TestContext, handlerOf: (service: Service) => Handler<unknown>) {
-  const service = await Service.create(t, "driver");
-  await service.tally.start();
+test("a saga's command does not run a handler that is no participant, but an observer sees it", async (t) => {
+  const service = await Service.start(t);
+  const observer = await Service.start(t, "driver", { database: noDatabase });
   const starter = await Starter.start(t, service);
-  const other = await Service.start(t);
-  service.tally.handle(service.topic, handlerOf(service));
-  service.tally.handle(other.topic, () => {}, { sagaParticipant: true });
-  return { service, send: (phase: "action" | "compensation") => starter.send("a", phase, `${service.name}.replies`) };
-}
+  const calls: string[] = [];
+  service.tally.handle(service.topic, () => calls.push("handler"));
+  observer.tally.handle(service.topic, () => calls.push("observer"));
+  await starter.send("a", "action", `${service.name}.replies`);
+  await waitFor("the failure", () => /attempt 1.*no participant.*sagaParticipant/.test(service.logs.join()));
+  await waitFor("the observer", () => calls.length > 0);
+  assert.deepEqual(calls, ["observer"]);
+  assert.deepEqual(observer.logs, []);
+});
 
-const insertBarrier = (step: unknown, state: string) =>
-  `INSERT INTO tallymq_barrier (step_id, state) VALUES ('${step}', '${state}')`;
+test("the test mode refuses such a command too", async (t) => {
+  const { tally, topic } = await Service.start(t, "driver", { mode: "test" });
+  tally.handle(topic, () => {});
+  const saga = { id: "1", name: "order", phase: "action", results: [] } as const;
+  await assert.rejects(tally.testing().deliver(topic, "a", { saga }), /no participant/);
+});
 
-for (const [phase, otherState] of [
-  ["action", "compensated"],
-  ["compensation", "done"],
-] as const) {
-  test(`a barrier that is ${otherState} does not excuse a handler of the ${phase} that lacks the option`, async (t) => {
-    const { service, send } = await startMixed(t, (service) => async ({ headers, attempt }, tx) => {
-      if (attempt > 1) throw new RetryLater("enough", 3_600_000);
-      // The other phase commits meanwhile.
-      await service.sql(insertBarrier(headers["tallymq-saga-step"], otherState));
-      await service.write(tx, "money");
-    });
-    await send(phase);
-    await waitFor("the failure", () => /attempt 1.*rolled back.*sagaParticipant/.test(service.logs.join()));
-    assert.deepEqual(await service.rows(), []);
-  });
-}
-
-for (const way of ["barrier", "publish", "send", ...(IS_POSTGRES ? ["repeat"] : [])]) {
-  test(`a hand-written participant commits beside one of the library: ${way}`, async (t) => {
-    const { service, send } = await startMixed(t, (service) => async ({ headers }, tx) => {
-      const step = headers["tallymq-saga-step"];
-      const reply = { step, phase: "action", outcome: "done" };
-      const replyTo = `${service.name}.replies`;
-      if (way === "barrier") await service.sql(insertBarrier(step, "done"), tx);
-      if (way === "publish") await service.tally.publish(tx, replyTo, reply);
-      if (way === "send") await service.tally.send(replyTo, reply);
-      if (way === "repeat") {
-        await service.sql(insertBarrier(step, "compensated"));
-        await service.sql(`UPDATE tallymq_barrier SET state = state WHERE step_id = '${step}'`, tx);
-      }
-      await service.write(tx, "credit");
-    });
-    await send("action");
-    await waitFor("the credit", async () => (await service.rows()).length > 0);
-    assert.doesNotMatch(service.logs.join(), /has failed/);
-  });
-}
+test("a markers' table without its primary key is refused", async (t) => {
+  const admin = await Service.create(t);
+  await admin.sql(`CREATE DATABASE ${admin.name}`);
+  const stack = await open("driver", DATABASE_URL.replace(/\/\w+(\?|$)/, `/${admin.name}$1`));
+  const service = await Service.create(t, "driver", { database: stack.adapter });
+  t.after(() => stack.close());
+  const drop = IS_POSTGRES ? "DROP CONSTRAINT tallymq_txn_pkey" : "DROP PRIMARY KEY";
+  await service.sql(`ALTER TABLE tallymq_txn ${drop}, ADD PRIMARY KEY (txn_id, created_ms)`, stack.pool);
+  if (!IS_POSTGRES) return assert.rejects(service.tally.start(), /tallymq_txn lacks its primary key/);
+  await service.tally.start();
+  await assert.rejects(stack.adapter.transaction((tx) => service.publish(tx, "a").then(() => assert.fail())));
+  await waitFor("the fence's refusal", () => /primary key/.test(service.tally.health().problems.join()));
+  await service.sql("ALTER TABLE tallymq_txn ADD UNIQUE (txn_id)", stack.pool);
+});

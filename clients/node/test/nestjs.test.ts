@@ -7,7 +7,7 @@ import { ClsPluginTransactional, type TransactionalAdapter, TransactionHost } fr
 import { TransactionalAdapterTypeOrm } from "@nestjs-cls/transactional-adapter-typeorm";
 import type { Knex } from "knex";
 import { ClsModule } from "nestjs-cls";
-import { Decline, type Message, RetryLater, Tally, typeormAdapter } from "tallymq";
+import { Decline, type HandleOptions, type Message, RetryLater, Tally, typeormAdapter } from "tallymq";
 import { TallyModule, type TallyModuleOptions } from "tallymq/nestjs";
 import { DataSource, type EntityManager } from "typeorm";
 import {
@@ -70,7 +70,7 @@ function makeTransactional(t: TestContext, source: DataSource): DataSource {
 }
 
 /** Starts an application whose host opens the transactions of Drizzle or Knex. */
-async function startWithHost(service: Service, onModuleInit?: (tally: Tally) => void) {
+async function startWithHost(service: Service, onModuleInit?: (tally: Tally) => void, isJoined = true) {
   const db = service.stack.pool as { transaction(work: (tx: unknown) => Promise<unknown>): Promise<unknown> };
   const adapter: TransactionalAdapter<unknown, unknown, object> = {
     connection: {},
@@ -93,7 +93,7 @@ async function startWithHost(service: Service, onModuleInit?: (tally: Tally) => 
         topics: [service.topic],
         database: service.stack.adapter,
         logger: loggerOf(service),
-        transactionHost,
+        ...(isJoined && { transactionHost }),
       }),
     }),
   ];
@@ -105,11 +105,7 @@ async function startWithHost(service: Service, onModuleInit?: (tally: Tally) => 
 }
 
 /** One attempt throws, and one exceeds its time limit in a statement. Each credits, and leaves another credit behind. */
-async function assertCreditsOnce(
-  service: Service,
-  tally: Tally<EntityManager>,
-  runInService: (text: string) => Promise<unknown>,
-) {
+async function assertCreditsOnce(service: Service, tally: Tally, runInService: (text: string) => Promise<unknown>) {
   const credit = (label: string) => runInService(`INSERT INTO ${service.name} VALUES ('${label}')`);
   const [resumed, resume] = latch();
   const late: Promise<unknown>[] = [];
@@ -124,9 +120,8 @@ async function assertCreditsOnce(
   await tally.send(service.topic, "a", { key: "k" });
   await waitFor("the credit", async () => (await service.rows()).includes("retried"));
   resume();
-  for (const error of await Promise.all(late)) assert.match(String(error), /already (failed|released)/);
+  for (const error of await Promise.all(late)) assert.match(String(error), /already (ended|released)/);
   assert.deepEqual(await service.rows(), ["retried"]);
-  assert.doesNotMatch(service.logs.join(), /does not join|second transaction/);
 }
 
 test("the module creates the tables, starts the client, and closes it before the pool", async (t) => {
@@ -157,11 +152,20 @@ test("a host that was not injected stops the start", async (t) => {
   );
 });
 
-test("a host bypasses the guard for Drizzle, so the start warns, and refuses a time limit", async (t) => {
+test("a service's late write through a host's Drizzle transaction is refused", async (t) => {
   const service = await Service.create(t, "drizzle");
-  const start = startWithHost(service, (tally) => tally.handle(service.topic, () => {}, { timeoutMs: 1_000 }));
-  await assert.rejects(start, /a late write would commit/);
-  assert.match(service.logs.join(), /bypass the adapter/);
+  const app = await startWithHost(service);
+  const host = app.get(TransactionHost);
+  const run = (text: string) => host.withTransaction(() => service.sql(text, host.tx));
+  await assertCreditsOnce(service, app.get(Tally), run).finally(() => app.close());
+});
+
+test("a host that is not joined stops the start, if the ORM does not show a second transaction", async (t) => {
+  const service = await Service.create(t, "drizzle");
+  const start = (options: HandleOptions) =>
+    startWithHost(service, (tally) => tally.handle(service.topic, () => {}, options), false);
+  await assert.rejects(start({}), /would not join.*`transactionHost`.*`allowNewTransactions`/);
+  await (await start({ allowNewTransactions: true })).close();
 });
 
 test("a handler's own rollback of a host's Knex transaction makes a dead letter", async (t) => {
@@ -212,36 +216,69 @@ test("a Decline in a joined service rolls its work back, and answers the saga", 
 });
 
 for (const setting of ["transactionHost", "runInTransaction"]) {
-  test(`a missing ${setting} is one warning`, async (t) => {
+  test(`without ${setting}, only a handler that calls a service of TypeORM fails`, async (t) => {
     const service = await Service.create(t);
-    const { app, tally, source } = await startApplication(t, service, () => ({ mode: "test" }));
+    const { app, tally, source, host } = await startApplication(t, service, () => ({ mode: "test" }));
     if (setting === "runInTransaction") makeTransactional(t, source);
-    tally.handle(service.topic, () => {});
-    for (const label of ["a", "b"]) await tally.testing().deliver(service.topic, label);
+    const nothing = async () => {};
+    tally.handle("calls", () =>
+      setting === "transactionHost" ? host.withTransaction(nothing) : runInTransaction(nothing),
+    );
+    tally.handle("passes", (_, tx) => tx.transaction(nothing));
+    await assert.rejects(tally.testing().deliver("calls", "a"), new RegExp(`second transaction.*${setting}`));
+    await tally.testing().deliver("passes", "a");
     await app.close();
-    assert.equal(service.logs.length, 1);
-    assert.match(service.logs.join(), new RegExp(`does not join.*${setting}`));
+  });
+
+  test(`with ${setting}, \`send\` is refused inside a service's transaction, and not after it`, async (t) => {
+    const service = await Service.create(t);
+    const { app, tally, host } = await startApplication(t, service, (source, transactionHost) =>
+      setting === "transactionHost"
+        ? { transactionHost, mode: "test" }
+        : { database: typeormAdapter(makeTransactional(t, source), { runInTransaction }), mode: "test" },
+    );
+    const transact = (work: () => Promise<unknown>) =>
+      setting === "transactionHost" ? host.withTransaction(work) : runInTransaction(work);
+    const [committed, noteCommit] = latch();
+    let later: Promise<unknown> | undefined;
+    const joined = async () => {
+      await assert.rejects(tally.send("mails", "plain"), /`immediate: true`/);
+      await tally.send("mails", "immediate", { immediate: true });
+      later = committed.then(() => tally.send("mails", "later"));
+    };
+    await transact(() => transact(joined));
+    noteCommit();
+    await later;
+    const payloads = (await tally.testing().published()).map(({ payload }) => payload);
+    await app.close();
+    assert.deepEqual(payloads, ["immediate", "later"]);
   });
 }
 
-test("a second transaction in a handler is one warning for each call site", async (t) => {
+test("a host's transaction does not commit after a caught publish on the pool", async (t) => {
   const service = await Service.create(t);
-  const { app, tally, source } = await startApplication(t, service, (source) => ({
+  const { app, tally, host, source } = await startApplication(t, service, (_, transactionHost) => ({
+    transactionHost,
+  }));
+  const pay = async () => {
+    await (host.tx as EntityManager).query(`INSERT INTO ${service.name} VALUES ('debit')`);
+    await assert.rejects(tally.publish(source.manager, service.topic, "a", { key: "k" }), /needs an open transaction/);
+  };
+  await host.withTransaction(pay).finally(() => app.close());
+  assert.deepEqual(await service.rows(), []);
+});
+
+test("a service that asks for a transaction of its own is refused in a handler", async (t) => {
+  const service = await Service.create(t);
+  const { app, tally } = await startApplication(t, service, (source) => ({
     database: typeormAdapter(makeTransactional(t, source), { runInTransaction }),
     mode: "test",
   }));
-  const nothing = async () => {};
-  tally.handle(service.topic, async (_, tx) => {
-    await tx.transaction(nothing);
-    await runInTransaction(nothing);
-    await source.transaction(nothing);
-    await runInTransaction(nothing, { propagation: Propagation.NESTED });
-  });
-  await source.transaction(nothing);
-  for (const label of ["a", "b"]) await tally.testing().deliver(service.topic, label);
+  for (const propagation of [Propagation.REQUIRES_NEW, Propagation.NESTED]) {
+    tally.handle(propagation, () => runInTransaction(async () => {}, { propagation }));
+    await assert.rejects(tally.testing().deliver(propagation, "a"), /second transaction/);
+  }
   await app.close();
-  assert.equal(service.logs.length, 2);
-  for (const log of service.logs) assert.match(log, /second transaction.*nestjs\.test\.js:\d+/);
 });
 
 test("a failed handler's unawaited transaction of its own commits", async (t) => {
@@ -256,10 +293,11 @@ test("a failed handler's unawaited transaction of its own commits", async (t) =>
     await failed;
     await source.manager.query(`INSERT INTO ${service.name} VALUES ('audit')`);
   };
-  tally.handle(service.topic, () => {
+  const handle = () => {
     audit = runInTransaction(write, { propagation: Propagation.REQUIRES_NEW });
     throw new Error("no funds");
-  });
+  };
+  tally.handle(service.topic, handle, { allowNewTransactions: true });
   await assert.rejects(tally.testing().deliver(service.topic, "a"), /no funds/);
   fail();
   await audit?.finally(() => app.close());

@@ -60,6 +60,18 @@ test("a publish through the outer transaction of a savepoint throws, and sends n
   assert.deepEqual(await service.rows(), []);
 });
 
+test("a handler fails although it has caught that error", async (t) => {
+  const service = await Service.start(t, "prisma8", { mode: "test" });
+  service.tally.handle(service.topic, (_, tx) =>
+    service.savepoint(tx, async (inner) => {
+      await service.write(inner, "a");
+      await service.publish(tx, "a").catch(String);
+    }),
+  );
+  await assert.rejects(service.tally.testing().deliver(service.topic, "a"), /nested transaction's own `tx`/);
+  assert.deepEqual(await service.rows(), []);
+});
+
 for (const ending of ["returns", "throws"]) {
   test(`a handler that ${ending} while its nested transaction runs uses an attempt, and commits nothing`, async (t) => {
     const service = await Service.start(t, "prisma8");

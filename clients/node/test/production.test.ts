@@ -110,17 +110,21 @@ test("an attempt's signal has no listeners of earlier attempts", async (t) => {
   assert.deepEqual(counts, [0, 0]);
 });
 
-test("only a rounded number is a warning, once and without its value", async (t) => {
-  const { tally, name, logs } = await withoutDatabase(t, { mode: "test" });
-  const deliver = (json: string) => tally.testing().deliver(name, Buffer.from(json));
-  tally.handle(name, ({ payload }) => payload);
-  await deliver('[9007199254740991, 0.30000000000000004, 1.500000000000000000, 1e300, "id: 9007199254740993123"]');
-  assert.equal(logs.length, 0);
-  await deliver('{"id":9007199254740993123}');
-  await deliver("12345678901234567.89");
-  assert.equal(logs.length, 1);
-  assert.match(logs.join(), /is rounded.*exact-json/);
-  assert.doesNotMatch(logs.join(), /9007199254/);
+test("a long integer is not rounded, and can be published again", async (t) => {
+  const { tally, name } = await withoutDatabase(t, { mode: "test" });
+  const bodies: string[] = [];
+  let received: unknown;
+  tally.handle(name, ({ payload }) => {
+    received = payload;
+    return tally.testing().deliver("copies", payload);
+  });
+  tally.handle("copies", ({ body }) => bodies.push(body.toString()));
+  const json =
+    '{"id":1876543210987654321,"others":[-9007199254740993,9007199254740991,0.1,1e+300,"1876543210987654321"]}';
+  await tally.testing().deliver(name, Buffer.from(json));
+  const others = [-9007199254740993n, 9007199254740991, 0.1, 1e300, "1876543210987654321"];
+  assert.deepEqual(received, { id: 1876543210987654321n, others });
+  assert.deepEqual(bodies, [json]);
 });
 
 test("a declared topic's format applies to its name, also in the test mode", async (t) => {

@@ -1,6 +1,6 @@
-// The participant of a saga, which credits accounts on PostgreSQL. See docs/guides/sagas.md.
+// A hand-written participant of a saga, which credits accounts on PostgreSQL. See docs/guides/sagas.md.
 import { Pool, type PoolClient } from "pg";
-import { type Message, pgAdapter, Reject, Tally } from "tallymq";
+import { type Message, noDatabase, pgAdapter, Reject, Tally } from "tallymq";
 
 const GROUP = "bank-b";
 const LOCK_BARRIER = `INSERT INTO tallymq_barrier (step_id, state) VALUES ($1, 'new')
@@ -13,7 +13,9 @@ type Transfer = { to: string; amount: number };
 type Barrier = { state: "new" | "done" | "declined" | "compensated"; detail: unknown };
 
 const pool = new Pool({ connectionString: process.env.DATABASE_URL }).on("error", console.error);
-const tally = new Tally({ service: GROUP, nodes: process.env.TALLYMQ_SERVER?.split(","), database: pgAdapter(pool) });
+const tally = new Tally({ service: GROUP, nodes: process.env.TALLYMQ_SERVER?.split(","), database: noDatabase });
+/** Only opens the transactions. The barrier does the work of an inbox. */
+const database = pgAdapter(pool);
 
 /** Runs a command at most once, and returns the next barrier. */
 async function run(tx: PoolClient, barrier: Barrier, phase: string, { to, amount }: Transfer): Promise<Barrier> {
@@ -31,16 +33,20 @@ async function run(tx: PoolClient, barrier: Barrier, phase: string, { to, amount
   return barrier;
 }
 
-async function obey(message: Message<Transfer>, tx: PoolClient): Promise<void> {
+async function obey(message: Message<Transfer>): Promise<void> {
   const header = (name: string) => message.headers[`tallymq-saga-${name}`] ?? "";
   const step = header("step");
   const phase = header("phase");
   const isCommand = step && header("group") === GROUP && header("topic") === message.topic;
   if (!isCommand || !header("reply-to").endsWith(".replies")) throw new Reject("It is no command for this group.");
-  const [row] = (await tx.query(LOCK_BARRIER, [step])).rows;
-  const { state, detail } = await run(tx, { state: row.state, detail: JSON.parse(row.detail) }, phase, message.payload);
-  await tx.query(MOVE_BARRIER, [step, state, JSON.stringify(detail)]);
-  await tally.publish(tx, header("reply-to"), { step, phase, outcome: state, detail }, { key: step.slice(12, 44) });
+  let barrier: Barrier = { state: "new", detail: null };
+  await database.transaction(async (tx) => {
+    const [row] = (await tx.query(LOCK_BARRIER, [step])).rows;
+    barrier = await run(tx, { state: row.state, detail: JSON.parse(row.detail) }, phase, message.payload);
+    await tx.query(MOVE_BARRIER, [step, barrier.state, JSON.stringify(barrier.detail)]);
+  });
+  const { state, detail } = barrier;
+  await tally.send(header("reply-to"), { step, phase, outcome: state, detail }, { key: step.slice(12, 44) });
   console.log(phase, header("id"), state);
 }
 

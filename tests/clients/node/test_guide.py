@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 
 import pytest
@@ -65,7 +66,7 @@ async function test() {
 }
 async function serve() {
   const app = await NestFactory.createApplicationContext(AppModule);
-  SHUTDOWN
+  app.enableShutdownHooks();
 }
 void test().then(serve);
 """
@@ -163,7 +164,7 @@ def test_the_nestjs_application_passes_its_test_handles_a_message_and_stops(tmp_
     # A package can import itself by name, and this one has NestJS installed.
     for name in ("package.json", "dist", "node_modules"):
         (folder / name).symlink_to(nodejs.PACKAGE / name)
-    rest = NESTJS_APPLICATION.replace("STUB", block_with("overrideProvider")).replace("SHUTDOWN", block_with("SIGTERM"))
+    rest = NESTJS_APPLICATION.replace("STUB", block_with("overrideProvider"))
     (folder / "app.ts").write_text(NESTJS_IMPORTS + block_with("TallyModule") + rest, "utf-8")
     compile_typescript(folder, "--experimentalDecorators", "--emitDecoratorMetadata", "app.ts")
     with Cluster.create(tmp_path, node_count=1) as cluster, Postgres() as server, server.connect() as db:
@@ -177,6 +178,7 @@ def test_the_nestjs_application_passes_its_test_handles_a_message_and_stops(tmp_
             try:
                 wait_for("the credit", lambda: db.execute("SELECT 1 FROM account WHERE balance = 1100").fetchall())
                 program.terminate()
-                assert program.wait(DEADLINE_S) == 0
+                # Nest repeats the signal after its hooks.
+                assert program.wait(DEADLINE_S) == -signal.SIGTERM
             finally:
                 program.kill()

@@ -1,3 +1,4 @@
+import { refuseSecondTransaction } from "../common/handler-call.js";
 import { NoTransaction } from "../tables/failures.js";
 import { type Adapter, type Isolation, poolSizeOf, runToEnd } from "./adapter.js";
 
@@ -13,9 +14,26 @@ interface Transaction {
   readonly parentTransaction?: Transaction;
 }
 
+interface Query {
+  readonly sql: string;
+  readonly method?: string;
+}
+
+/** Node.js warns of an emitter with many listeners, and tests may adapt one instance many times. */
+const watched = new WeakSet<object>();
+
 /** Adapts Knex on pg or mysql2. A transaction is the argument of `knex.transaction`'s callback, or its result. */
 export function knexAdapter<Trx extends Transaction>(knex: Knex<Trx>): Adapter<Trx> {
+  const events = knex as { on?(event: "query", listener: (query: Query) => void): unknown };
+  if (!watched.has(knex)) {
+    events.on?.("query", ({ sql, method }) => {
+      // Knex's own BEGIN has no method. After an error here, Knex refuses each statement of that transaction.
+      if (!method && /^(?:BEGIN|SET TRANSACTION)\b/.test(sql)) refuseSecondTransaction(knex);
+    });
+    watched.add(knex);
+  }
   return {
+    orm: knex,
     discardsBy: "termination",
     mayJoinStatements: true,
     poolSize: poolSizeOf(knex.client?.config?.pool?.max),

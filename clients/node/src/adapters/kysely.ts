@@ -7,8 +7,8 @@ interface TransactionBuilder<Tx> {
 
 interface Extensible<Tx> {
   withPlugin(plugin: {
-    transformQuery(query: { node: unknown }): unknown;
-    transformResult(answer: { result: unknown }): Promise<unknown>;
+    transformQuery(query: { node: unknown; queryId?: unknown }): unknown;
+    transformResult(answer: { result: unknown; queryId?: unknown }): Promise<unknown>;
   }): Tx;
 }
 
@@ -21,24 +21,33 @@ export function kyselyAdapter<Executor, Tx extends Executor>(
   db: { transaction(): TransactionBuilder<Tx> },
   sql: (strings: TemplateStringsArray, ...values: string[]) => { execute(tx: Executor): Promise<{ rows: unknown }> },
 ): Adapter<Tx> {
-  // Only recent versions of Kysely refuse a statement after the ROLLBACK.
+  // Only recent versions of Kysely refuse a statement after the transaction's end.
   async function runGuarded(tx: Tx, work: (tx: Tx) => Promise<void>): Promise<void> {
-    let hasFailed = false;
+    let hasEnded = false;
+    /** The id of the latest statement, until its result has come. */
+    let unanswered: unknown;
     const guarded = (tx as Extensible<Tx>).withPlugin({
-      transformQuery({ node }) {
-        if (hasFailed) throw lateStatement();
+      transformQuery({ node, queryId }) {
+        if (hasEnded) throw lateStatement();
+        unanswered = queryId;
         return node;
       },
-      transformResult: async ({ result }) => result,
+      async transformResult({ result, queryId }) {
+        if (queryId === unanswered) unanswered = undefined;
+        return result;
+      },
     });
+    // COMMIT and ROLLBACK would overtake the statements in Kysely's queue.
+    const waitBehindQueue = () => sql`SELECT 1`.execute(tx);
     try {
       await work(guarded);
     } catch (error) {
-      hasFailed = true;
-      // The ROLLBACK would overtake the statements in Kysely's queue, so this waits behind them.
-      await sql`SELECT 1`.execute(tx).catch(() => {});
+      hasEnded = true;
+      await waitBehindQueue().catch(() => {});
       throw error;
     }
+    hasEnded = true;
+    if (unanswered) await waitBehindQueue();
   }
   return {
     mayJoinStatements: true,

@@ -1,3 +1,4 @@
+import { currentCall, refuseSecondTransaction } from "../common/handler-call.js";
 import { type Adapter, lateStatement, poolSizeOf } from "./adapter.js";
 
 interface Sequelize<Transaction> {
@@ -19,17 +20,29 @@ const DEFAULT_POOL_SIZE = 5;
 
 /** Adapts Sequelize 6. A transaction is the argument of `sequelize.transaction`'s callback, or its result. */
 export function sequelizeAdapter<Transaction extends object>(sequelize: Sequelize<Transaction>): Adapter<Transaction> {
-  const failed = new WeakSet<object>();
+  /** The transactions that have sent a statement. */
+  const begun = new WeakSet<object>();
+  /** Those of the client whose work has returned or thrown. */
+  const ended = new WeakSet<object>();
   const rolledBack = new WeakSet<object>();
-  // Sequelize refuses the statements of a transaction that has ended, but not those of its open savepoints.
-  sequelize.addHook("beforeQuery", ({ transaction }) => {
+  sequelize.addHook("beforeQuery", (options) => {
+    const transaction = options.transaction as Nested | null | undefined;
+    if (!transaction) return;
     // A savepoint sends its own rollback through its parent, and that would abort the connection's next transaction.
-    if (rolledBack.has(transaction as object)) throw lateStatement();
-    for (let outer = (transaction as Nested | undefined)?.parent; outer; outer = outer.parent) {
-      if (failed.has(outer)) throw lateStatement();
+    if (rolledBack.has(transaction)) throw lateStatement();
+    // Sequelize accepts statements until its COMMIT has been answered. That COMMIT comes from outside the handler.
+    if (ended.has(transaction) && currentCall()?.tx === transaction) throw lateStatement();
+    // Sequelize refuses the statements of a transaction that has ended, but not those of its open savepoints.
+    for (let outer = transaction.parent; outer; outer = outer.parent) {
+      if (ended.has(outer)) throw lateStatement();
     }
+    if (transaction.parent || begun.has(transaction)) return;
+    // The ROLLBACK after a refusal must pass, or Sequelize would close the connection.
+    begun.add(transaction);
+    refuseSecondTransaction(sequelize);
   });
   return {
+    orm: sequelize,
     discardsBy: "termination",
     mayJoinStatements: true,
     poolSize: poolSizeOf(sequelize.config.pool?.max) ?? DEFAULT_POOL_SIZE,
@@ -50,8 +63,9 @@ export function sequelizeAdapter<Transaction extends object>(sequelize: Sequeliz
           await work(transaction);
         } catch (error) {
           failing = transaction;
-          failed.add(transaction);
           throw error;
+        } finally {
+          ended.add(transaction);
         }
       };
       try {

@@ -24,10 +24,10 @@ export function typeormAdapter<Manager extends { query(text: string, values: str
   refuseUnknown(options, ["runInTransaction"]);
   const { runInTransaction } = options;
   const { extra, poolSize } = dataSource.options;
-  const open: Adapter<Manager>["transaction"] = (work, isolation, warn) => {
+  const open: Adapter<Manager>["transaction"] = (work, isolation) => {
     if (isolation) return dataSource.transaction(LEVELS[isolation], work);
     if (!runInTransaction) {
-      return dataSource.transaction((manager) => guard({ runner: runnerOf(manager), warn }, () => work(manager)));
+      return dataSource.transaction((manager) => guard({ runner: runnerOf(manager) }, () => work(manager)));
     }
     return runInTransaction(async () => {
       const { manager } = dataSource;
@@ -36,19 +36,22 @@ export function typeormAdapter<Manager extends { query(text: string, values: str
         runner !== undefined,
         "`runInTransaction` has opened no transaction on this data source. Pass it to `addTransactionalDataSource`.",
       );
-      await guard({ runner, warn, guardsPool: true }, () => work(manager));
+      await guard({ runner, guardsPool: true }, () => work(manager));
     });
   };
   return {
     discardsBy: "termination",
     mayJoinStatements: true,
     poolSize: poolSizeOf(extra?.max ?? extra?.connectionLimit ?? poolSize),
+    orm: dataSource,
+    // With typeorm-transactional, `manager` is that of the caller's transaction.
+    isInTransaction: () => runnerOf(dataSource.manager)?.isTransactionActive ?? false,
     connectionOf: runnerOf,
     async query(manager, { text, values }) {
       // For UPDATE and DELETE on PostgreSQL, TypeORM returns the rows and their count.
       const result = await manager.query(text, values);
       return Array.isArray(result) && Array.isArray(result[0]) ? result[0] : result;
     },
-    transaction: (work, isolation, warn) => outsideHandler(() => open(work, isolation, warn)),
+    transaction: (work, isolation) => outsideHandler(() => open(work, isolation)),
   };
 }

@@ -64,7 +64,9 @@ export class Broker {
     this.#settings = settings;
     this.#tokens = new Tokens(settings, problems);
     this.#certificates = new Certificates(settings.tls, problems);
-    this.#nodes = new Nodes(settings.nodes, this.#certificates);
+    // Even for a loopback address, a proxy would get the token in plain text.
+    const isTokenPlain = !settings.tls && (settings.token ?? settings.tokenFile) !== undefined;
+    this.#nodes = new Nodes(settings.nodes, this.#certificates, !isTokenPlain);
     // Longer than a probe can take, so that the circuit stays open from one probe to the next.
     this.#breaker = new CircuitBreaker(() => this.#nodes.targets, 2 * settings.timeoutMs);
     this.#layouts = new Layouts((topic) => this.call("GetLayout", { topic }), settings.timeoutMs);

@@ -27,16 +27,21 @@ export class Node {
   /** Until this time, a recent call or probe stands for the node's link to its cluster. */
   probeAt = 0;
 
-  /** @param onChange - called whenever the channel's state has changed */
+  /**
+   * @param mayUseProxy - whether gRPC follows `http_proxy` and its like
+   * @param onChange - called whenever the channel's state has changed
+   */
   constructor(
     readonly address: Address,
     readonly credentials: ChannelCredentials,
+    mayUseProxy: boolean,
     private readonly onChange: () => void,
   ) {
     const { name, target } = address;
     // A channel to one address of a name still presents that name, and verifies the certificate for it.
     const naming = { "grpc.default_authority": name, "grpc.ssl_target_name_override": hostOf(name) };
-    this.client = new Client(target, credentials, { ...CHANNEL_OPTIONS, ...(target.startsWith("ip") && naming) });
+    const options = { ...CHANNEL_OPTIONS, "grpc.enable_http_proxy": Number(mayUseProxy) };
+    this.client = new Client(target, credentials, { ...options, ...(target.startsWith("ip") && naming) });
     this.#watch();
   }
 

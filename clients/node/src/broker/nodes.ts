@@ -27,6 +27,7 @@ export class Nodes {
   constructor(
     names: readonly string[],
     private readonly certificates: Certificates,
+    private readonly mayUseProxy: boolean,
   ) {
     this.#names = fromRandomStart([...new Set(names)]).map((name) => new Name(name));
     this.#followAddresses();
@@ -133,6 +134,6 @@ export class Nodes {
   }
 
   #open(address: Address): Node {
-    return new Node(address, this.certificates.credentials, () => this.#changed.notify());
+    return new Node(address, this.certificates.credentials, this.mayUseProxy, () => this.#changed.notify());
   }
 }

@@ -11,7 +11,7 @@ export type { ReceivedMessage__Output as Received } from "../generated/tallymq/v
 export type { TransactionCheck__Output as Check } from "../generated/tallymq/v1/TransactionCheck.js";
 
 type Methods = Pick<BrokerDefinition, "GetLayout" | "Send" | "Prepare" | "Commit" | "Rollback" | "Checks"> &
-  Pick<BrokerDefinition, "Receive" | "Ack" | "Nack" | "Release" | "Extend"> &
+  Pick<BrokerDefinition, "Receive" | "Read" | "Ack" | "Nack" | "Release" | "Extend"> &
   Pick<BrokerDefinition, "PrepareBatch" | "CommitBatch" | "RollbackBatch"> &
   Pick<AdminDefinition, "ListTopics" | "GetTopic" | "CreateTopic" | "GetGroup">;
 export type Method = keyof Methods;

@@ -1,21 +1,26 @@
 // Nest starts modules from the farthest to the root, and since version 11 stops them in reverse. Global modules count as
 // the farthest, so TallyModule's own hooks suit only the client: it is the first to start, and the last to close.
 import type { LazyModuleLoader } from "@nestjs/core";
+import type { Problems } from "../common/problems.js";
 import { now } from "../common/time.js";
 import type { Tally } from "../tally.js";
 
 /** What the handlers and the open transactions get together. */
 const SHUTDOWN_MS = 20_000;
+/** An application that has not started serves no probe, so only the log can show why. */
+const SLOW_START_MS = 60_000;
 /** `app.get` searches all modules, so a name could hide a provider of the application. */
 const HOOKS = Symbol("TallyMQ handler hooks");
 
 /** Starts and closes the client. A test may have replaced it by a stub, which may lack any method. */
 export class ClientLifecycle {
   #remainingMs = SHUTDOWN_MS;
+  #slowStart: NodeJS.Timeout | undefined;
 
   constructor(
     private readonly tally: Partial<Tally>,
     private readonly migrates: boolean,
+    private readonly problems: Problems,
   ) {}
 
   /**
@@ -35,6 +40,11 @@ export class ClientLifecycle {
   async onApplicationBootstrap(): Promise<void> {
     if (this.migrates) await this.tally.migrate?.();
     await this.tally.start?.();
+    const warn = () => {
+      const problem = this.tally.startProblem?.();
+      if (problem) this.problems.log("warn", problem);
+    };
+    this.#slowStart = setTimeout(warn, SLOW_START_MS).unref();
   }
 
   /** Up to version 10, Nest stops modules in the order of their start, so this hook precedes the added module's. */
@@ -50,6 +60,7 @@ export class ClientLifecycle {
   }
 
   async #releaseHandlers(): Promise<void> {
+    clearTimeout(this.#slowStart);
     try {
       await this.tally.releaseHandlers?.();
     } catch (error) {

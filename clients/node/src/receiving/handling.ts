@@ -69,8 +69,8 @@ export async function runHandler(
     if (publisher.runs.get(key) === run) publisher.runs.delete(key);
   }
   const isTimedOut = thrown?.error instanceof HandlerTimeout;
+  const failure = isTimedOut || isVerdict(thrown?.error) ? thrown : ((await run.findFailure(db)) ?? thrown);
   const state = await (isTimedOut ? interrupter.unmark(db, key) : unmark(db));
-  const failure = isTimedOut || isVerdict(thrown?.error) ? thrown : (run.failure ?? thrown);
   // A retry would repeat whatever has committed. MySQL itself ends a transaction at a deadlock, and keeps nothing of it.
   if (state === "ended" && !isConflict(thrown?.error)) {
     return { error: new TransactionEnded(ENDED, { cause: failure?.error }), isConnectionLost: false };

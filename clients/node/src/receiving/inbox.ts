@@ -6,7 +6,7 @@ import type { Database, Transactions } from "../tables/database.js";
 import { isSettingMissing } from "../tables/failures.js";
 import { type Claim, type Horizons, InboxTables, type Limits } from "../tables/inbox.js";
 import { mark } from "../tables/mark.js";
-import { requireTables } from "../tables/schema.js";
+import { requireKey, requireTables } from "../tables/schema.js";
 import { type Session, sql } from "../tables/sql.js";
 
 /** The broker recognizes the first two words. */
@@ -50,7 +50,11 @@ export class Inbox {
   }
 
   async requireTables(): Promise<void> {
-    await this.database.transaction((db) => requireTables(db, sql`tallymq_inbox, tallymq_turn`));
+    await this.database.transaction(async (db) => {
+      await requireTables(db, sql`tallymq_inbox, tallymq_turn`);
+      await requireKey(db, "tallymq_inbox");
+      await requireKey(db, "tallymq_turn");
+    });
     await this.readHorizons();
   }
 

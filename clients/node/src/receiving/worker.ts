@@ -1,6 +1,5 @@
 import { setMaxListeners } from "node:events";
 import { now, within } from "../common/time.js";
-import { Decline, Postpone } from "../errors.js";
 
 /** Each abandoned call may hold memory and a socket for ever. */
 export const ABANDONED_CALLS_MAX = 4;
@@ -46,11 +45,7 @@ export class Worker {
     const cancel = () => own.abort(this.cancelled.reason);
     this.cancelled.addEventListener("abort", cancel);
     if (this.cancelled.aborted) cancel();
-    const run = async () => {
-      const returned = await handle(own.signal);
-      // Otherwise `return` in place of `throw` would commit the work in silence.
-      if (returned instanceof Decline || returned instanceof Postpone) throw returned;
-    };
+    const run = async () => void (await handle(own.signal));
     try {
       if (this.timeoutMs === undefined) await run();
       else await this.#callWithin(this.timeoutMs, run);

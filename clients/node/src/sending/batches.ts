@@ -10,6 +10,8 @@ const LOCATE_MS_MAX = 100;
 export interface Batch {
   /** Names the transaction, or on MySQL its connection. */
   readonly key: string;
+  /** The same as its anchor's. */
+  readonly transactionKey: string;
   readonly anchored: Promise<Anchor>;
   /** Call this before the last write of each publish. Returns whether no other publish needs the anchor. */
   countWrite(): boolean;
@@ -79,7 +81,7 @@ class Tick {
     if (--this.#unfinished === 0) this.anchoring.close();
   }
 
-  #open({ key, anchor }: Position) {
+  #open({ key, transactionKey, anchor }: Position) {
     const countWrite = (): boolean => {
       if (--batch.unwritten > 0) return false;
       // PostgreSQL's anchor ends with its transaction, so it can stay for a latecomer. On MySQL, that sets a new one.
@@ -87,7 +89,7 @@ class Tick {
       this.#batches.delete(key);
       return true;
     };
-    const batch = { key, anchored: anchor(), unwritten: 0, countWrite };
+    const batch = { key, transactionKey, anchored: anchor(), unwritten: 0, countWrite };
     this.#batches.set(key, batch);
     return batch;
   }

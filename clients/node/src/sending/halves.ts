@@ -106,7 +106,9 @@ export class HalfMessages {
       throw isDuplicateKey(cause) ? checkedFirst(cause) : cause;
     } finally {
       // Even an INSERT that has failed here may have succeeded there, so the database decides in any case.
-      this.#watcher.watch({ id, handle: transactionId, database, preparedMs, transactionKey: anchor.transactionKey });
+      const { transactionKey, identityKey } = anchor;
+      const origin = { key: identityKey, untilMs: preparedMs + this.settings.checkAfterMs };
+      this.#watcher.watch({ id, handle: transactionId, database, preparedMs, transactionKey, origin });
     }
   }
 

@@ -1,27 +1,43 @@
 import type { Outgoing } from "../common/encoding.js";
+import { runningCallOf } from "../common/handler-call.js";
 import { describe, type Problems } from "../common/problems.js";
-import { check } from "../common/settings.js";
 import { partsOf } from "../common/sizes.js";
 import { within } from "../common/time.js";
+import { TallyError } from "../errors.js";
 import type { Anchor, Derived } from "../tables/anchor.js";
 import type { Database } from "../tables/database.js";
 import { explain, isAborted, isClosed, isConflict, NoTransaction } from "../tables/failures.js";
+import type { Session } from "../tables/sql.js";
 import { type Batch, Batches } from "./batches.js";
 
 /** After this wait, a publish on MySQL asks whether the one before it belongs to an earlier transaction. */
 const PATIENCE_MS = 1_000;
+const NEEDS_TRANSACTION = "The first argument of `publish` must be your transaction. To send without one, use `send`.";
 
 /** Writes the rows of one part of a publish through the anchor, in one statement. */
 export type Write = (anchor: Anchor, messages: Derived[], signal?: AbortSignal) => Promise<void>;
 
 /** What the publishes of one run of a handler share. */
 export class HandlerRun {
-  /** The error of the first publish that has failed. The run must then fail, even if the handler has caught it. */
-  failure: { error: unknown } | undefined;
+  /** The first error at each anchor. The run must then fail, even if the handler has caught it. */
+  readonly #failures = new Map<Anchor, { error: unknown }>();
   readonly #counts = new Map<string, number>();
 
   /** @param cause - the handled message's cause, from which the broker derives ids */
   constructor(private readonly cause: string) {}
+
+  noteFailure(anchor: Anchor, error: unknown): void {
+    anchor.keep();
+    if (!this.#failures.has(anchor)) this.#failures.set(anchor, { error });
+  }
+
+  /** Returns the first failure that no rollback to a savepoint has undone. */
+  async findFailure(db: Session): Promise<{ error: unknown } | undefined> {
+    for (const [anchor, failure] of this.#failures) {
+      if (await anchor.isSetIn(db).catch(() => true)) return failure;
+    }
+    return undefined;
+  }
 
   /** Numbers the run's messages by topic and tag, so that the next inbox skips the copies of a repeated run. */
   derive({ topic, tag }: Outgoing): string {
@@ -41,6 +57,8 @@ interface Failure {
   readonly error: unknown;
   /** Whether the transaction cannot commit, so that the publishes of other batches need not call the broker. */
   readonly isDoomed: boolean;
+  /** Whether the publish has found no transaction: it got a pool or another object, or the ORM has refused it. */
+  readonly isStray: boolean;
 }
 
 /** A publish in the queue of its transaction. */
@@ -58,7 +76,7 @@ export class Publisher<Tx> {
   readonly #last = new Map<string, Queued>();
 
   constructor(
-    database: Database<Tx>,
+    private readonly database: Database<Tx>,
     private readonly write: Write,
     private readonly problems: Problems,
   ) {
@@ -72,10 +90,18 @@ export class Publisher<Tx> {
    * @param encoding - returns at least one message, and throws for a bad one
    */
   async publish(tx: Tx, encoding: () => Outgoing[], signal?: AbortSignal): Promise<void> {
-    check(
-      Object(tx) === tx,
-      "The first argument of `publish` must be your transaction. To send without one, use `send`.",
-    );
+    const call = runningCallOf(this.database.adapter);
+    const outcome = this.#publish(tx, encoding, signal);
+    call?.publishes.add(outcome);
+    const failure = await outcome.finally(() => call?.publishes.delete(outcome));
+    if (!failure) return;
+    // The publish has not reached a transaction that it could keep from committing, but the handler's is known.
+    if (call && failure.isStray) call.failure ??= { error: failure.error };
+    throw failure.error;
+  }
+
+  async #publish(tx: Tx, encoding: () => Outgoing[], signal?: AbortSignal): Promise<Failure | undefined> {
+    if (Object(tx) !== tx) return { error: new TallyError(NEEDS_TRANSACTION), isDoomed: false, isStray: true };
     // The payload is encoded now, because the caller may change it while the publish waits.
     const messages = new Promise<Outgoing[]>((resolve) => resolve(encoding()));
     messages.catch(() => {}); // It is awaited once there is a transaction to fail.
@@ -90,22 +116,21 @@ export class Publisher<Tx> {
     } catch (cause) {
       failure = await this.#fail(cause, signal);
     }
-    if (failure) throw failure.error;
+    return failure;
   }
 
   async #writeAfter(previous: Queued | undefined, batch: Batch, publish: Publish): Promise<Failure | undefined> {
     const { signal } = publish;
+    const run = this.runs.get(batch.transactionKey);
     let anchor: Anchor | undefined;
-    let run: HandlerRun | undefined;
     try {
       anchor = await batch.anchored;
-      run = this.runs.get(anchor.transactionKey);
       if (previous?.batch === batch) {
         const failure = await previous.outcome;
         if (failure) return failure;
       } else if (previous) {
         const failure = await outcomeOf(previous, anchor);
-        if (failure && (failure.isDoomed || run?.failure)) throw failure.error;
+        if (failure?.isDoomed) throw failure.error;
       }
       const parts = partsOf(await publish.messages);
       for (const part of parts) {
@@ -116,21 +141,26 @@ export class Publisher<Tx> {
       }
       return undefined;
     } catch (cause) {
-      return this.#fail(cause, signal, anchor, run);
+      return this.#fail(cause, signal, { anchor, run });
     }
   }
 
-  async #fail(cause: unknown, signal?: AbortSignal, anchor?: Anchor, run?: HandlerRun): Promise<Failure> {
+  /** @param place - missing if the publish has not found its connection */
+  async #fail(cause: unknown, signal?: AbortSignal, place?: { anchor?: Anchor; run?: HandlerRun }): Promise<Failure> {
+    const { anchor, run } = place ?? {};
     const isCancelled = signal?.aborted && cause === signal.reason;
     // An application's retry loop looks for the driver's own report of a conflict.
     const error = isCancelled || isConflict(cause) ? cause : explain(cause);
-    if (run && !isOvertaken(error)) {
-      run.failure ??= { error };
-      return { error, isDoomed: false };
+    if (run && anchor && !isOvertaken(error)) {
+      run.noteFailure(anchor, error);
+      return { error, isDoomed: false, isStray: false };
     }
     // The caller may never see this error: some ORMs replace it with that of their ROLLBACK.
     if (!isCancelled) this.problems.logRarely("error", "A publish has failed", describe(error));
-    return { error, isDoomed: (await anchor?.doom()) ?? false };
+    const isDoomed = (await anchor?.doom()) ?? false;
+    // A pool's connection has another key than the handler's, and nothing to doom.
+    const isStray = place ? !run && !isDoomed : !isOvertaken(error);
+    return { error, isDoomed, isStray };
   }
 }
 

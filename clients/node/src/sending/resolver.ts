@@ -2,9 +2,9 @@ import type { Problems } from "../common/problems.js";
 import { selectOpen } from "../tables/anchor.js";
 import type { Transactions } from "../tables/database.js";
 import { isConflict, isLockTimeout } from "../tables/failures.js";
-import { identify, recordForeign, succeeds } from "../tables/identity.js";
+import { identify, identityKey, recordForeign, succeeds } from "../tables/identity.js";
 import { fence, findMarkers, selectMarkers } from "../tables/markers.js";
-import type { Session } from "../tables/sql.js";
+import { type Session, sql } from "../tables/sql.js";
 import type { Home } from "./home.js";
 
 /** After so many lock timeouts, the rest of a batch is left for later. */
@@ -21,6 +21,8 @@ export interface Half {
   readonly preparedMs: number;
   /** The key of its database transaction, if this process has published it. */
   readonly transactionKey?: string;
+  /** The `Identity.key` of that transaction's connection, and the time of its first check. */
+  readonly origin?: { readonly key: string; readonly untilMs: number };
 }
 
 /** Takes a half message whose outcome is final. */
@@ -50,9 +52,8 @@ export class Resolver {
    * whose transactions are known to be open.
    */
   async fenceEnded(halves: readonly Half[], decide: Decide): Promise<Set<Half>> {
-    const ended = halves.length > 0 ? await this.#withoutOpen(halves) : [];
-    const open = new Set(halves);
-    for (const half of ended) open.delete(half);
+    const { open, hidden } = await this.#findOpen(halves);
+    const ended = halves.filter((half) => !open.has(half) && !hidden.has(half));
     if (ended.length === 0 || (await this.#fence(ended, decide)) || ended.length === 1) return open;
     // One locked id makes all ids of a statement wait. The order is random, so that it does not stop the same others.
     let locked = 0;
@@ -63,15 +64,19 @@ export class Resolver {
     return open;
   }
 
-  /** Leaves out what is known to be open, for which a fence would wait with a connection. Safety needs only the fence. */
-  async #withoutOpen(halves: readonly Half[]): Promise<Half[]> {
-    if (!this.database.isPostgres) {
-      const written = await this.database.transaction((db) => selectMarkers(db, idsOf(halves)), "read uncommitted");
-      return halves.filter((half) => !written.has(half.id));
+  /** A fence would wait for an open transaction, with a connection. Safety needs only the fence. */
+  async #findOpen(halves: readonly Half[]): Promise<{ open: Set<Half>; hidden: Set<Half> }> {
+    if (halves.length > 0 && !this.database.isPostgres) {
+      return this.database.transaction(async (db) => {
+        const written = await selectMarkers(db, idsOf(halves));
+        const open = new Set(halves.filter((half) => written.has(half.id)));
+        const unseen = halves.filter((half) => !open.has(half));
+        return { open, hidden: await findHidden(db, unseen) };
+      }, "read uncommitted");
     }
     const keys = halves.flatMap((half) => half.transactionKey ?? []);
-    const open = keys.length > 0 ? await this.database.transaction((db) => selectOpen(db, keys)) : new Set();
-    return halves.filter((half) => !open.has(half.transactionKey));
+    const openKeys = keys.length > 0 ? await this.database.transaction((db) => selectOpen(db, keys)) : new Set();
+    return { open: new Set(halves.filter((half) => openKeys.has(half.transactionKey))), hidden: new Set() };
   }
 
   /** Returns false if one of the transactions is still open. */
@@ -118,6 +123,21 @@ export class Resolver {
     }
     return local;
   }
+}
+
+/**
+ * Returns the half messages whose transactions may be open on another member of a multi-primary cluster. This member
+ * sees no uncommitted marker of theirs, and its fence would abort them. A later look may reach their own member.
+ */
+async function findHidden(db: Session, halves: readonly Half[]): Promise<Set<Half>> {
+  const spared = halves.filter(({ origin }) => origin && Date.now() < origin.untilMs);
+  if (spared.length === 0) return new Set();
+  const [key] = await db.row(sql`SELECT ${identityKey(db)} AS a`, ["a"]);
+  const remote = spared.filter(({ origin }) => origin?.key !== key);
+  if (remote.length === 0) return new Set();
+  // The members share an id. After a failover the id is new, and the old server's transactions have ended.
+  const { id } = await identify(db);
+  return new Set(remote.filter((half) => half.database === id));
 }
 
 function idsOf(halves: readonly Half[]): string[] {

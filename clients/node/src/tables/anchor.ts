@@ -24,6 +24,7 @@ export function transactionKey(db: Session): Fragment {
  */
 export class Anchor {
   #isLastRow = false;
+  #isKept = false;
 
   constructor(
     readonly db: Session,
@@ -34,7 +35,13 @@ export class Anchor {
 
   /** Makes the next INSERT remove the anchor. */
   endWithNextRow(): void {
-    this.#isLastRow = true;
+    this.#isLastRow = !this.#isKept;
+  }
+
+  /** Lets only a rollback remove the anchor, whatever the other publishes that share it do. */
+  keep(): void {
+    this.#isKept = true;
+    this.#isLastRow = false;
   }
 
   /** Returns whether the anchor is still set, in the transaction of the given session. */

@@ -19,6 +19,8 @@ const lastTurns = new Map<string, Promise<unknown>>();
 export interface Position {
   /** Names the transaction, or on MySQL its connection. */
   readonly key: string;
+  /** The same as its anchor's. */
+  readonly transactionKey: string;
   /** Fails outside a transaction on MySQL. On PostgreSQL, the anchor's INSERT fails instead. */
   anchor(): Promise<Anchor>;
 }
@@ -60,7 +62,8 @@ export class Anchoring {
     const [transaction = "", identity = "", ids = ""] = row;
     const start = ids.indexOf(this.#prefix);
     const id = ids.slice(start, ids.indexOf(".", start) + 1);
-    return { key: `${identity} ${transaction}`, anchor: async () => new Anchor(this.db, transaction, identity, id) };
+    const anchor = async () => new Anchor(this.db, transaction, identity, id);
+    return { key: `${identity} ${transaction}`, transactionKey: transaction, anchor };
   }
 
   async #locateOnMysql(keys: Fragment): Promise<Position> {
@@ -73,7 +76,7 @@ export class Anchoring {
       const id = await inTurn(key, () => this.#doomOnFailure(this.#insertRow(key, savepoint)));
       return new Anchor(this.db, connection, identity, id);
     };
-    return { key, anchor };
+    return { key, transactionKey: connection, anchor };
   }
 
   async #insertRow(key: string, savepoint: Fragment): Promise<string> {

@@ -2,6 +2,8 @@
 import { causesOf, describe } from "../common/problems.js";
 import { TallyError } from "../errors.js";
 
+export const RESTORE_KEY = "Restore that key, and partition the table only by a hash of one of its columns";
+
 function matcher(codes: RegExp): (error: unknown) => boolean {
   return (error) =>
     causesOf(error).some((cause) =>
@@ -14,7 +16,6 @@ export const isConflict = matcher(/^(40001|40P01|1020|1213|P2034)$/);
 export const isLockTimeout = matcher(/^(55P03|1205)$/);
 /** The limit of a lock's wait, or a stricter limit of the whole statement. */
 export const isWaitOver = matcher(/^(55P03|57014|1205|1969|3572)$/);
-export const isStatementTimeout = matcher(/^(57014|1969|3024)$/);
 export const isDuplicateKey = matcher(/^(23505|1062)$/);
 export const isConstraintViolation = matcher(/^(23...|P200[234])$/);
 /** An earlier error has aborted PostgreSQL's transaction, which is still open. */
@@ -28,6 +29,8 @@ export const isMarkMissing = matcher(/^(34000|1305)$/);
 export const isSettingMissing = matcher(/^42704$/);
 const hasReadOnlyCode = matcher(/^(25006|1290|1792|1836)$/);
 const isTableMissing = matcher(/^(42P01|1146)$/);
+/** No unique index of PostgreSQL's table has the columns that ON CONFLICT names. */
+const isKeyMissing = matcher(/^42P10$/);
 const isUnpreparable = matcher(/^1295$/);
 export const isForbidden = matcher(/^(42501|1142|1143)$/);
 
@@ -66,6 +69,7 @@ export function explain(cause: unknown): TallyError {
   if (cause instanceof TallyError) return cause;
   let text = "TallyMQ cannot use the database";
   if (isTableMissing(cause)) text = "A table of TallyMQ is missing. Call `tally.migrate()`, or run `tallymq migrate`";
+  if (isKeyMissing(cause)) text = `A table of TallyMQ lacks its primary key. ${RESTORE_KEY}`;
   if (isForbidden(cause)) text = "TallyMQ needs SELECT, INSERT, UPDATE and DELETE on its tables";
   if (isUnpreparable(cause)) text = "MySQL cannot prepare SAVEPOINT. Give Prisma's adapter `useTextProtocol: true`";
   return new TallyError(`${text}: ${describe(cause)}`, { cause });

@@ -16,21 +16,27 @@ export class Keepalives {
   expressions: readonly Fragment[];
   /** Some take that right away, so that a query cannot change the tenant of row-level security. */
   maySetConfig = true;
+  readonly #timeout: Fragment | undefined;
 
   constructor(
     { databaseKeepalive, databaseTcpTimeoutMs }: Pick<Settings, "databaseKeepalive" | "databaseTcpTimeoutMs">,
     private readonly problems: Problems,
   ) {
     const limits = Object.entries(databaseKeepalive ? KEEPALIVES : {});
-    if (databaseTcpTimeoutMs) limits.push(["tcp_user_timeout", databaseTcpTimeoutMs]);
-    this.expressions = limits.map(([name, limit]) => atMost(name, limit));
+    const keepalives = limits.map(([name, limit]) => atMost(name, limit));
+    this.#timeout = databaseTcpTimeoutMs > 0 ? atMost("tcp_user_timeout", databaseTcpTimeoutMs) : undefined;
+    this.expressions = this.#timeout ? [...keepalives, this.#timeout] : keepalives;
   }
 
   /** Takes the error of a statement with the expressions, and drops them if they are its cause. */
   noteFailure(error: unknown): void {
     // Knex puts the statement, which names the settings too, before the server's message.
     const message = describe(error).split(" - ").at(-1) as string;
-    if (this.expressions.length > 0 && message.includes("tcp_")) {
+    if (message.includes("tcp_user_timeout")) {
+      if (!this.#timeout || !this.expressions.includes(this.#timeout)) return;
+      // The timeout is the last expression, so the server has accepted the others.
+      this.expressions = this.expressions.slice(0, -1);
+    } else if (this.expressions.length > 0 && message.includes("tcp_")) {
       this.expressions = [];
       this.problems.log("warn", `${REFUSED}: ${message}`);
     } else if (this.maySetConfig && isForbidden(error) && message.includes("set_config")) {

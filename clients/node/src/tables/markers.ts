@@ -44,7 +44,7 @@ export async function deleteRows(db: Session, ids: readonly string[]): Promise<v
 
 export async function insertFences(db: Session, ids: readonly string[]): Promise<void> {
   const rows = ids.map((id) => sql`(${db.id(id)}, 2, ${db.clock})`);
-  const keepOld = db.isPostgres ? sql`ON CONFLICT DO NOTHING` : sql`ON DUPLICATE KEY UPDATE state = state`;
+  const keepOld = db.isPostgres ? sql`ON CONFLICT (txn_id) DO NOTHING` : sql`ON DUPLICATE KEY UPDATE state = state`;
   await db.run(sql`INSERT INTO tallymq_txn (txn_id, state, created_ms) VALUES ${rows} ${keepOld}`);
 }
 

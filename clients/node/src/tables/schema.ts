@@ -1,8 +1,16 @@
 import { check } from "../common/settings.js";
 import { schema } from "../generated/schema.js";
+import { RESTORE_KEY } from "./failures.js";
 import { Fragment, type Session, sql } from "./sql.js";
 
 const CREATED_NAME = /CREATE (?:TABLE|(?:UNIQUE )?INDEX) IF NOT EXISTS (\w+)/;
+/** The keys by which the database refuses a second row. */
+const KEYS = {
+  tallymq_txn: ["txn_id"],
+  tallymq_inbox: ["consumer_group", "message_id"],
+  tallymq_turn: ["consumer_group", "topic", "turn"],
+  tallymq_barrier: ["step_id"],
+};
 
 /** Creates what is missing. If nothing is missing, it takes no lock and needs no right to create tables. */
 export async function createTables(db: Session): Promise<void> {
@@ -22,6 +30,26 @@ export async function createTables(db: Session): Promise<void> {
 /** Fails unless the tables exist and can be read. */
 export async function requireTables(db: Session, tables: Fragment): Promise<void> {
   await db.run(sql`SELECT 1 FROM ${tables} WHERE 1 = 0`);
+}
+
+/**
+ * Fails if a table of MySQL would take a row twice, as after partitioning by time. On PostgreSQL each INSERT names the
+ * key instead. A view passes, as does a table that the account cannot see.
+ */
+export async function requireKey(db: Session, table: keyof typeof KEYS): Promise<void> {
+  if (db.isPostgres) return;
+  const key = KEYS[table];
+  const ofTable = sql`table_schema = DATABASE() AND table_name = ${table}`;
+  const columns = key.map((name) => sql`${name}`);
+  const size = db.number(key.length);
+  const isMissing = await db.exists(sql`
+    SELECT 1 FROM information_schema.tables WHERE ${ofTable} AND table_type = 'BASE TABLE' AND NOT EXISTS (
+      SELECT 1 FROM information_schema.statistics WHERE ${ofTable} AND non_unique = 0 GROUP BY index_name
+      HAVING COUNT(*) = ${size} AND SUM(column_name IN (${columns}) AND sub_part IS NULL) = ${size})`);
+  check(
+    !isMissing,
+    `${table} lacks its primary key (${key.join(", ")}), and so would take a row twice. ${RESTORE_KEY}.`,
+  );
 }
 
 /** Fails if row-level security may hide rows. Setting row_security for the role declares that it hides none. */

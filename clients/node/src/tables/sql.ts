@@ -171,9 +171,8 @@ function storeStamp(stamp: number): Fragment {
   return sql`(SELECT set_config('tallymq.stamp', ${String(stamp)}::text, true))`;
 }
 
-/** Runs an INSERT of one row. Returns false if its key is taken. */
+/** Runs an INSERT of one row on MySQL. Returns false if its key is taken. */
 export async function insertUnlessPresent(db: Session, insert: Fragment): Promise<boolean> {
-  if (db.isPostgres) return db.exists(sql`${insert} ON CONFLICT DO NOTHING RETURNING 1`);
   try {
     await db.run(insert);
     return true;
