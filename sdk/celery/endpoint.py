@@ -11,8 +11,7 @@ from urllib.parse import parse_qsl, unquote
 from kombu import Connection
 
 from tallymq._kombu import SCHEME
-from tallymq.celery.notices import no_effect
-from tallymq.celery.options import SEND_AT_ONCE
+from tallymq.celery.notices import SEND_AT_ONCE, no_effect
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.credentials import ACCESS_KEY, JWT

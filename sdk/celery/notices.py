@@ -1,4 +1,4 @@
-"""Warnings that a process logs once, since their cause repeats with every connection or message."""
+"""Warnings that a process logs only once, and a hint that several errors share."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import functools
 import logging
 
 log = logging.getLogger("tallymq")
+
+SEND_AT_ONCE = 'To send tasks at once, even in a transaction, set the transport option "transactional" to None.'
 
 
 @functools.lru_cache(maxsize=1_024)

@@ -12,13 +12,12 @@ from typing import Any, Literal, Protocol, Unpack, runtime_checkable
 
 from tallymq._base.settings import TIMEOUT_S_MAX
 from tallymq._consume.options import LEASE_S_MAX
-from tallymq.celery.notices import no_effect
+from tallymq.celery.notices import SEND_AT_ONCE, no_effect
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions, Retry
 
 NAME_LENGTH_MAX = 128
-SEND_AT_ONCE = 'To send tasks at once, even in a transaction, set the transport option "transactional" to None.'
 _NAMESPACE = re.compile(r"([A-Za-z0-9._-]{1,63}/)?[A-Za-z0-9_-]{1,48}")
 _ILLEGAL = re.compile(r"[^A-Za-z0-9._-]")
 
