@@ -13,7 +13,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from tallymq._db.adapter import adapter_of
 from tallymq._db.guard import Policy
-from tallymq.celery.options import SEND_AT_ONCE
+from tallymq.celery.notices import SEND_AT_ONCE
 from tallymq.client import Tally
 from tallymq.django import atomic, publish, tally
 from tallymq.django.client import alias
