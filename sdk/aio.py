@@ -14,7 +14,7 @@ from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run, run_async
 from tallymq._base.forks import notice_fork, watch_fork
 from tallymq._base.records import published
-from tallymq._base.settings import Forwarding, GuardMode, Mode, OnRejected, settings_of
+from tallymq._base.settings import Forwarding, GuardMode, ListenerRule, Mode, OnRejected, settings_of
 from tallymq._base.tasks import Done
 from tallymq._consume.options import pull_spec
 from tallymq._db.tables import is_missing_table
@@ -85,6 +85,7 @@ class AsyncTally(Registry):
         credential: str | CredentialFunction | None = None,
         credential_file: str | os.PathLike[str] | None = None,
         guard: GuardMode = True,
+        listener_rule: ListenerRule | None = None,
         circuit_breaker: bool = False,
         fail_fast: bool = True,
         independent_halves: bool = False,
@@ -112,6 +113,7 @@ class AsyncTally(Registry):
             credential_file=credential_file,
             inbox_keep=inbox_keep,
             guard=guard,
+            listener_rule=listener_rule,
             circuit_breaker=circuit_breaker,
             fail_fast=fail_fast,
             independent_halves=independent_halves,
@@ -178,8 +180,7 @@ class AsyncTally(Registry):
             request_id: Stores the message once, however often it is published with this id within the topic's
                 deduplication window, also by other processes. At most 255 bytes, and not with `db`.
             immediate: Says that a message from inside a database transaction is meant to go out at once,
-                even if the transaction rolls back. Without this flag, each such call site logs a warning once. Not with
-                `db`.
+                even if the transaction rolls back. Without this flag, such a call is refused. Not with `db`.
             timeout_s: Overrides the client's timeout.
             **options: See `MessageOptions`.
 
@@ -200,13 +201,13 @@ class AsyncTally(Registry):
             refuse_in_transaction("publish(topic, body)", PUBLISH_HINT)
         return self._drive(flows.publish(sent, self._timeout(timeout_s)))
 
-    async def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
+    async def cancel(self, message_id: str, *, immediate: bool = False, timeout_s: float | None = None) -> bool:
         """Cancel a delayed message, so that it is never delivered.
-
-        A rollback does not undo this, so a call inside a database transaction logs a warning, once for each call site.
 
         Args:
             message_id: The id from its receipt, its half message or `admin.list_delayed_messages()`.
+            immediate: Says that a call from inside a database transaction is meant to take effect at once,
+                even if the transaction rolls back. Without this flag, such a call is refused.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -216,12 +217,14 @@ class AsyncTally(Registry):
             AlreadyVisible: It was not delayed, or its delivery time has come.
             MessageInDoubt: Its transaction is not decided yet. After a rollback the error is `AlreadyRolledBack`.
             UnknownDelayedMessage: It never existed, or was delivered or cancelled more than a day ago.
+            ConfigurationError: A database transaction is open, and `immediate` is not set.
 
         Example:
             reminder = await tally.publish("reminders", "Pay the invoice", delay=timedelta(days=30))
             await tally.cancel(reminder.id)
         """
-        refuse_in_transaction("cancel()", CANCEL_HINT)
+        if not immediate:
+            refuse_in_transaction("cancel()", CANCEL_HINT)
         return await self.admin.cancel_message(message_id, timeout_s=timeout_s)
 
     async def prepare(

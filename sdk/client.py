@@ -13,7 +13,7 @@ from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run
 from tallymq._base.records import published
-from tallymq._base.settings import Forwarding, GuardMode, Mode, OnRejected, settings_of
+from tallymq._base.settings import Forwarding, GuardMode, ListenerRule, Mode, OnRejected, settings_of
 from tallymq._consume.options import pull_spec
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -85,6 +85,8 @@ class Tally(Registry):
             the block or handler ends. That changes methods of the driver for the whole process. With False such a
             commit is real, so a failure after it can separate a change from its message or its inbox row.
             "connection" means True. See docs/guides/transactions.md.
+        listener_rule: Changes nothing. "skip_rerun" (or "0.4") names the only rule for SQLAlchemy's `before_commit`
+            listeners: see docs/guides/sqlalchemy.md.
         circuit_breaker: While the broker is known to be down, let only one publish at a time wait for it, and fail the
             others at once. An outage then cannot fill the connection pool with waiting transactions.
         fail_fast: If False, start() returns after 2 s at most although the broker is down, and the client finishes
@@ -134,6 +136,7 @@ class Tally(Registry):
         credential: str | CredentialFunction | None = None,
         credential_file: str | os.PathLike[str] | None = None,
         guard: GuardMode = True,
+        listener_rule: ListenerRule | None = None,
         circuit_breaker: bool = False,
         fail_fast: bool = True,
         independent_halves: bool = False,
@@ -161,6 +164,7 @@ class Tally(Registry):
             credential_file=credential_file,
             inbox_keep=inbox_keep,
             guard=guard,
+            listener_rule=listener_rule,
             circuit_breaker=circuit_breaker,
             fail_fast=fail_fast,
             independent_halves=independent_halves,
@@ -217,7 +221,8 @@ class Tally(Registry):
         `db` is a handler's `db`, the connection of an open `transaction()` block, or a bound SQLAlchemy session. The
         message is then only queued. The commit stores the queued messages, within the shortest of their timeouts, and
         raises the error if they cannot be stored. In a handler, the messages commit atomically with the handler's
-        changes and its inbox row.
+        changes and its inbox row. If a call with `db` raises, the transaction cannot commit, unless it rolls back to a
+        savepoint from before that call.
 
         Args:
             *arguments: `db` (optional), the topic and the body, by position. The body is bytes, a string, or a
@@ -225,8 +230,7 @@ class Tally(Registry):
             request_id: Stores the message once, however often it is published with this id within the topic's
                 deduplication window, also by other processes. At most 255 bytes, and not with `db`.
             immediate: Says that a message from inside a database transaction is meant to go out at once,
-                even if the transaction rolls back. Without this flag, each such call site logs a warning once. Not with
-                `db`.
+                even if the transaction rolls back. Without this flag, such a call is refused. Not with `db`.
             timeout_s: Overrides the client's timeout.
             **options: See `MessageOptions`.
 
@@ -237,7 +241,8 @@ class Tally(Registry):
             Refused: The message was rejected, for example with `UnknownTopic` or `RequestIdReused`.
             Unavailable: No leader was reached in time. The message was not stored.
             OutcomeUnknown: No reply came in time. The message may have been stored.
-            ConfigurationError: This client has no transaction on `db`, or no `checker`.
+            ConfigurationError: This client has no transaction on `db`, or no `checker`. Without `db`: a database
+                transaction is open, and `immediate` is not set.
             TypeError: An argument has the wrong type.
 
         Example:
@@ -250,13 +255,13 @@ class Tally(Registry):
             refuse_in_transaction("publish(topic, body)", PUBLISH_HINT)
         return self._drive(flows.publish(sent, self._timeout(timeout_s)))
 
-    def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
+    def cancel(self, message_id: str, *, immediate: bool = False, timeout_s: float | None = None) -> bool:
         """Cancel a delayed message, so that it is never delivered.
-
-        A rollback does not undo this, so a call inside a database transaction logs a warning, once for each call site.
 
         Args:
             message_id: The id from its receipt, its half message or `admin.list_delayed_messages()`.
+            immediate: Says that a call from inside a database transaction is meant to take effect at once,
+                even if the transaction rolls back. Without this flag, such a call is refused.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -266,12 +271,14 @@ class Tally(Registry):
             AlreadyVisible: It was not delayed, or its delivery time has come.
             MessageInDoubt: Its transaction is not decided yet. After a rollback the error is `AlreadyRolledBack`.
             UnknownDelayedMessage: It never existed, or was delivered or cancelled more than a day ago.
+            ConfigurationError: A database transaction is open, and `immediate` is not set.
 
         Example:
             reminder = tally.publish("reminders", "Pay the invoice", delay=timedelta(days=30))
             tally.cancel(reminder.id)
         """
-        refuse_in_transaction("cancel()", CANCEL_HINT)
+        if not immediate:
+            refuse_in_transaction("cancel()", CANCEL_HINT)
         return self.admin.cancel_message(message_id, timeout_s=timeout_s)
 
     def prepare(

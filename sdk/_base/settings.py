@@ -20,6 +20,7 @@ Forwarding = Literal["auto", "always", "never"]
 FORWARDING_MODES: tuple[str, ...] = get_args(Forwarding)
 Mode = Literal["half", "outbox"]
 GuardMode = bool | Literal["connection"]
+ListenerRule = Literal["skip_rerun", "0.4"]
 OnRejected = Literal["wait", "skip"]
 FORWARDING_VARIABLE = "TALLYMQ_FORWARDING"
 FALLBACKS = ("", "outbox")
@@ -124,9 +125,14 @@ def _check_encoder(encoder: object) -> None:
         )
 
 
-def _check_guard(guard: object) -> None:
+def _check_guard(guard: object, listener_rule: object) -> None:
     if not isinstance(guard, bool) and guard != "connection":
         raise ConfigurationError(f"guard is True or False, not {guard!r}.")
+    if listener_rule not in (None, *get_args(ListenerRule)):
+        raise ConfigurationError(
+            f"listener_rule is {listener_rule!r}, but before_commit listeners run again only after new work.",
+            hint="Remove the argument. If you leave events for the listeners outside the session, end with commit().",
+        )
 
 
 def _flag(name: str, value: object) -> bool:
@@ -257,6 +263,7 @@ def settings_of(
     on_rejected: OnRejected = "wait",
     service: str = "",
     guard: GuardMode = True,
+    listener_rule: ListenerRule | None = None,
     circuit_breaker: bool = False,
     fail_fast: bool = True,
     independent_halves: bool = False,
@@ -271,7 +278,7 @@ def settings_of(
     check_compression(compression)
     check_cluster(cluster)
     _check_encoder(encoder)
-    _check_guard(guard)
+    _check_guard(guard, listener_rule)
     url, forwarding = _trimmed(url), _forwarding_of(forwarding)
     transport = transport_of(url)
     return Settings(

@@ -6,10 +6,8 @@ import os
 from typing import Unpack
 
 from tallymq._base.flows import Flow
-from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
-from tallymq._db.guard import Guard
-from tallymq._db.guard.repeats import queue_or_hold
+from tallymq._db.guard import Guard, repeats
 from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -49,6 +47,8 @@ class BaseTransaction(Forkable):
         batches. A half batch is up to 1,024 messages and 256 KiB on one queue, so that allows 1,024 more queues or
         about 256 MiB. Beyond that, leaving the block raises TooManyItems, nothing is sent and the database rolls back.
 
+        If this call raises, the block cannot commit, unless it rolls back to a savepoint from before the call.
+
         Args:
             topic: The topic.
             body: Bytes, a string, or a value to encode as JSON.
@@ -67,11 +67,9 @@ class BaseTransaction(Forkable):
         self._require_open()
         with self._transactions.publishing(self._work.connection):
             sent = self._settings.outgoing(topic, body, options)
-            queue_or_hold(sent, self._queue)
-
-    def _queue(self, message: Outgoing) -> None:
-        if (named := identified(self._work.connection, message)) is not None:
-            self._work.add(named)
+            repeats.record(sent)
+            if (named := identified(self._work.connection, sent)) is not None:
+                self._work.add(named)
 
     @property
     def message_ids(self) -> list[str]:

@@ -39,7 +39,7 @@ class BoundSessions(Protocol):
         """Queue a message until the session commits."""
 
     def add_failure(self, session: object, failure: FailedPublish, /) -> None:
-        """Record a failed publish, which is logged if the session commits all the same."""
+        """Keep the session from committing, unless a rollback withdraws the failure."""
 
     def delivery_path_of(self, session: object, /) -> DeliveryPath | None:
         """Return the delivery path of the session's last transaction."""
@@ -92,7 +92,7 @@ class OpenTransactions:
 
     @contextmanager
     def publishing(self, connection: object) -> Iterator[None]:
-        """Wrap a publish. If it raises and the connection's transaction commits all the same, the error is logged."""
+        """Wrap a publish. If it raises, the transaction cannot commit, unless a rollback withdraws the failure."""
         try:
             yield
         except Exception as error:

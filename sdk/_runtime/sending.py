@@ -151,7 +151,8 @@ def end(work: UnitOfWork, error: BaseException | None) -> Flow[None]:
         return
     try:
         yield from work.guard.settle()
-        if work.outgoing and (work.adapter.needs_mark or has_called_procedure):
+        has_messages = bool(work.outgoing) or work.guard.messages.has_others
+        if (work.outgoing and work.adapter.needs_mark) or (has_messages and has_called_procedure):
             yield from work.execute(undone.need_mark())
     except BaseException:
         yield from _roll_back(work)
@@ -220,7 +221,7 @@ def require_checkers_database(work: UnitOfWork, own: Identity | None = None) -> 
 def require_awaited(unawaited_starts: int) -> None:
     """Raise ConfigurationError if a commit would keep the work of a saga that has not started."""
     if unawaited_starts:
-        raise ConfigurationError("A saga's start() was not awaited or has failed, so the transaction cannot commit.")
+        raise ConfigurationError("A saga's start() was not awaited to its end, so the transaction cannot commit.")
 
 
 @tracing.flow("store")

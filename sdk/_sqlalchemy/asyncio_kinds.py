@@ -8,10 +8,22 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session, async_sessionmaker
+    from sqlalchemy.ext.asyncio import (
+        AsyncConnection,
+        AsyncSession,
+        async_scoped_session,
+        async_session,
+        async_sessionmaker,
+    )
 else:
     try:
-        from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session, async_sessionmaker
+        from sqlalchemy.ext.asyncio import (
+            AsyncConnection,
+            AsyncSession,
+            async_scoped_session,
+            async_session,
+            async_sessionmaker,
+        )
     except ImportError:
 
         class AsyncConnection:
@@ -26,5 +38,8 @@ else:
         class async_sessionmaker:  # noqa: N801 - SQLAlchemy's name
             """A placeholder for isinstance()."""
 
+        def async_session(_session: object) -> None:
+            """No session belongs to an AsyncSession."""
 
-__all__ = ["AsyncConnection", "AsyncSession", "async_scoped_session", "async_sessionmaker"]
+
+__all__ = ["AsyncConnection", "AsyncSession", "async_scoped_session", "async_session", "async_sessionmaker"]

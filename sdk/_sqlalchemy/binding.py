@@ -6,7 +6,6 @@ the messages; rolling back a savepoint withdraws those that were published in it
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -29,8 +28,8 @@ from tallymq._runtime import sending
 from tallymq._runtime.open_transactions import OpenTransactions
 from tallymq._runtime.sending import UnitOfWork
 from tallymq._sqlalchemy.adapter import adapter_for, need_transactions
-from tallymq._sqlalchemy.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
-from tallymq._sqlalchemy.dropped import publishing_site, warn_of_dropped
+from tallymq._sqlalchemy.asyncio_kinds import AsyncSession, async_scoped_session, async_session, async_sessionmaker
+from tallymq._sqlalchemy.dropped import after_last_commit, publishing_site, warn_of_dropped
 from tallymq._sqlalchemy.events import (
     follow,
     has_changes,
@@ -45,8 +44,6 @@ from tallymq._sqlalchemy.scoped import PinningRegistry
 from tallymq._sqlalchemy.separate_work import bound_classes
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
-
-log = logging.getLogger("tallymq")
 
 Drive = Callable[[Flow[None]], None]
 
@@ -95,6 +92,8 @@ class _Pending:
     has_committed: bool = False
     is_outcome_known: bool = False
     """Whether the program knows what became of the messages: it called commit() or rollback(), or got an error."""
+    has_changes: bool = False
+    """Whether the session had unflushed changes at a publish."""
     has_own_listener: bool = False
     """Whether the commit is left to a listener on the session itself, which runs after those of its class."""
     crash: SimulatedCrash | None = None
@@ -130,7 +129,6 @@ class Binding:
         """Keys of session.info."""
         self.session_class: type = session_class
         self._drive = drive
-        self._has_warned = False
 
     def listen(self) -> None:
         """Add the listeners, unless this class or one of its bases is already bound."""
@@ -172,6 +170,8 @@ class Binding:
         if pending.is_collected and _is_ending(pending.root) and not sqlalchemy_is_flushing(session):
             raise ConfigurationError("The session is committing already; publish before commit().")
         note_message([*_begun(session), session.bind])
+        if _may_hide_error(session):
+            pending.has_changes |= bool(session.new or session.dirty or session.deleted)
         self._queue(session, pending, _Published(tracing.created(outgoing), timeout_s, publishing_site()))
 
     def add_failure(self, given: object, failure: FailedPublish) -> None:
@@ -224,6 +224,8 @@ class Binding:
         session.info.setdefault(_ENGINES, {})[connection.engine] = connection.get_transaction()
         # The session's other engines may use autocommit, as read-only ones often do.
         if _is_for_markers(session, connection):
+            if _may_hide_error(session):
+                note_changes(connection)
             pending = self._pending(session)
             if pending is not None and pending.stops and transaction.parent is None:
                 pending.stops.append(follow(pending.savepoints, connection))
@@ -293,27 +295,19 @@ class Binding:
             raise
 
     def _require_one_database(self, session: Session) -> None:
-        """Raise ConfigurationError if the session changed another database and did not use the markers' database.
+        """Raise ConfigurationError if the session has changed another database than that of the markers.
 
         The databases commit separately, so a crash or a failure between the two commits would split them.
         """
         begun: dict[Engine, RootTransaction | None] = session.info.get(_ENGINES, {})
         own = session.get_bind().engine
         others = sorted(repr(each) for each in begun if each is not own and has_changes(begun[each]))
-        if others and own not in begun:
+        if others:
             raise ConfigurationError(
-                f"The session has done nothing in {own!r}, which its messages commit with, but has changed "
-                f"{others[0]}, which commits by itself.",
-                hint="Publish with a session of the one database that the messages are about, and give that as "
-                "database= (or checker=).",
-            )
-        if others and not self._has_warned:
-            self._has_warned = True
-            log.warning(
-                "A session has transactions in %r and %s: each commits by itself, and messages commit only with "
-                "the first",
-                own,
-                others[0],
+                f"The session's messages commit with {own!r}, but it has changed {others[0]}, which commits by "
+                "itself. Nothing commits.",
+                hint="Publish with a session that changes only the database that the messages are about, and give "
+                "that as database= (or checker=). Change other databases in a transaction without messages.",
             )
 
     def _after_commit(self, session: Session) -> None:
@@ -343,6 +337,7 @@ class Binding:
 
     def _after_transaction_end(self, session: Session, transaction: SessionTransaction) -> None:
         pending = self._pending(session)
+        is_forgotten = pending is not None and transaction is pending.root and _has_forgotten_commit(session, pending)
         if transaction.parent is None:
             session.info.pop(_AUTOCOMMIT, None)
             session.info.pop(_ENGINES, None)
@@ -355,15 +350,12 @@ class Binding:
         del session.info[self._key]
         for stop in pending.stops:
             stop()
+        if is_forgotten:
+            pending.is_outcome_known = True
+            del session.info[_HAS_COMMITTED]
+            raise after_last_commit()
         # An exception explains the loss, unless the messages may be about rows that have committed.
         pending.is_outcome_known |= sys.exception() is not None and _HAS_COMMITTED not in session.info
-        if not pending.is_outcome_known and _HAS_COMMITTED in session.info and sys.exception() is None:
-            pending.is_outcome_known = True
-            if any(isinstance(each, _Published) and each.site for each in pending.messages):
-                raise ConfigurationError(
-                    "A message was published after the session's last commit, and was not sent.",
-                    hint="Publish before commit(). To discard a message on purpose, call rollback().",
-                )
         pending.report_dropped()
         if pending.crash is not None:
             raise pending.crash
@@ -378,6 +370,22 @@ def _roll_back_markers(driver: Any, entry: ConnectionPoolEntry | None, state: Po
     """Roll back a commit that was interrupted before COMMIT. SQLAlchemy would pool the connection with its locks."""
     if entry is not None and entry.info.pop(_UNCOMMITTED, False) and state.asyncio_safe:
         driver.rollback()
+
+
+def _has_forgotten_commit(session: Session, pending: _Pending) -> bool:
+    """Return whether a session ends without an error, and drops messages that followed its last commit."""
+    if pending.is_outcome_known or _HAS_COMMITTED not in session.info or sys.exception() is not None:
+        return False
+    begun = session.info.get(_ENGINES, {}).values()
+    if _may_hide_error(session) and (pending.has_changes or any(map(has_changes, begun))):
+        # The messages end together with the changes of their transaction, as they should after an error.
+        return False
+    return any(isinstance(each, _Published) and each.site for each in pending.messages)
+
+
+def _may_hide_error(session: Session) -> bool:
+    """Return whether an async session has committed before. It closes in a new task, which sees no exception."""
+    return _HAS_COMMITTED in session.info and async_session(session) is not None
 
 
 def _begun(session: Session) -> list[Connection]:

@@ -1,4 +1,4 @@
-"""Warns of messages that a bound session drops because it ends with neither a commit nor a rollback."""
+"""Reports the messages that a bound session drops because it ends with neither a commit nor a rollback."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 
 from tallymq._base.call_sites import CallSite, call_site
+from tallymq.exceptions import ConfigurationError
 
 is_reported_elsewhere = ContextVar("tallymq dropped messages are reported elsewhere", default=False)
 """True while Celery's support publishes. It sends or reports the tasks of a closed session itself."""
@@ -26,3 +27,12 @@ def warn_of_dropped(sites: Iterable[CallSite | None]) -> None:
     """Log a warning, once for each line."""
     for site in filter(None, sites):
         site.log_once(logging.WARNING, _DROPPED)
+
+
+def after_last_commit() -> ConfigurationError:
+    """Return the error for messages that may be about rows which their session has committed already."""
+    return ConfigurationError(
+        "A message was published after the session's last commit, and was not sent. What the session has committed "
+        "stays.",
+        hint="Publish before commit(), or commit again. To discard a message on purpose, call rollback().",
+    )

@@ -19,11 +19,11 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from tallymq._db import errors, patches
 from tallymq._db.guard import FlowRunner, Guard
-from tallymq._db.guard.control import Kind, Part, ending_in, parts_of, procedure_in
+from tallymq._db.guard.control import Kind, Part, calls_procedure, ending_in, parts_of
 from tallymq._db.guard.intercept import Stop
 from tallymq._db.guard.savepoints import Savepoints
 from tallymq._db.guard.statements import Checked
-from tallymq._db.guard.undone import early_end, has_undone
+from tallymq._db.guard.undone import early_end, has_undone, procedure_after_publish
 from tallymq._sqlalchemy.connection_events import listen_on
 from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
@@ -176,11 +176,12 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
         reporting.running = checked
         statement = checked.sql
         parts = checked.parts
-    elif (ending := ending_in(parts := _parts(connection, statement)) or procedure_in(parts)) and _has_waiting(
-        connection
-    ):
-        _undone.update(filter(None, [connection.get_transaction()]))
-        raise early_end(ending)
+    else:
+        parts = _parts(connection, statement)
+        ending = ending_in(parts)
+        if (ending or calls_procedure(parts)) and _has_waiting(connection):
+            _undone.update(filter(None, [connection.get_transaction()]))
+            raise early_end(ending) if ending else procedure_after_publish()
     is_guarded_write = parts[0].kind is Kind.WRITE and reporting is not None and not reporting.guard.only_watches
     if is_unbegun and (is_guarded_write or parts[0].kind in {Kind.SAVEPOINT, Kind.ROLLBACK}):
         # Outside of a transaction, releasing the savepoint would commit, and so would DDL or WITH ... INSERT.
@@ -276,8 +277,8 @@ def note_last_check(connection: Connection) -> None:
 
 
 def note_changes(connection: Connection) -> None:
-    """Start tracking whether the connection's transactions change data."""
-    listen_on(connection, "after_cursor_execute", _note_change)
+    """Start tracking whether the connection's transactions change data, or try to."""
+    listen_on(connection, "before_cursor_execute", _note_change)
 
 
 def _note_change(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import atexit
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 from celery import signals
 from kombu.exceptions import OperationalError
@@ -161,22 +161,26 @@ class Broker:
         marked = payload["headers"].get(INBOX_TASK_HEADER)
         # A task may pass its headers on to another.
         is_inbox_task = marked is not None and payload["headers"].get("task", marked) == marked
-        for sent, (topic, is_broadcast) in enumerate(topics):
-            try:
-                if database is None:
-                    self._publish_now(topic, body, options, timeout_s, is_broadcast=is_broadcast)
-                    continue
-                if self.client().settings.has_shipper:
-                    self.topics.ensure_for_outbox(topic, is_broadcast=is_broadcast)
-                else:
-                    self.topics.ensure(topic, is_broadcast=is_broadcast, timeout_s=timeout_s)
-                with receiver(has_inbox=is_inbox_task and not is_broadcast):
-                    database.publish(topic, body, timeout_s=timeout_s, **options)
-            except Unavailable as error:
-                if not sent:
+        # A program's own `Transactional` need not record failures.
+        with getattr(database, "publishing", nullcontext)():
+            for sent, (topic, is_broadcast) in enumerate(topics):
+                try:
+                    if database is None:
+                        self._publish_now(topic, body, options, timeout_s, is_broadcast=is_broadcast)
+                        continue
+                    if self.client().settings.has_shipper:
+                        self.topics.ensure_for_outbox(topic, is_broadcast=is_broadcast)
+                    else:
+                        self.topics.ensure(topic, is_broadcast=is_broadcast, timeout_s=timeout_s)
+                    with receiver(has_inbox=is_inbox_task and not is_broadcast):
+                        database.publish(topic, body, timeout_s=timeout_s, **options)
+                except Unavailable as error:
+                    # kombu would retry after Unavailable. That would repeat the earlier topics, or report success for a
+                    # transaction that can no longer commit.
+                    if sent or database is not None:
+                        text = f"The message reached {sent} queues, but not {topic}: {error}"
+                        raise OperationalError(text) from error
                     raise
-                # kombu would retry after Unavailable, and so repeat the earlier topics.
-                raise OperationalError(f"The message reached {sent} queues, but not {topic}: {error}") from error
 
     def _publish_now(
         self, topic: str, body: bytes, options: MessageOptions, timeout_s: float | None, *, is_broadcast: bool

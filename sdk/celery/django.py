@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Unpack
 
 import django
@@ -18,6 +18,7 @@ from tallymq.client import Tally
 from tallymq.django import atomic, publish, tally
 from tallymq.django.client import alias
 from tallymq.django.commit_hooks import is_in_commit_hook
+from tallymq.django.transactions import publishing
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions
 
@@ -46,6 +47,10 @@ class Django:
             if each.in_atomic_block or (each.connection is not None and not each.autocommit)
         ]
         return bool(aliases) and (alias() in aliases or not is_in_commit_hook())
+
+    def publishing(self) -> AbstractContextManager[None]:
+        """Wrap the sending of a task. If that raises, the open transaction cannot commit."""
+        return publishing(connections[alias()])
 
     def publish(
         self, topic: str, body: bytes, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]

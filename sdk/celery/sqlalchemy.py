@@ -17,7 +17,7 @@ import logging
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from typing import Any, Unpack
@@ -173,6 +173,11 @@ class Sessions:
     def in_transaction(self) -> bool:
         """Return whether the caller has a transaction that carries tasks."""
         return bool(self._candidates())
+
+    def publishing(self) -> AbstractContextManager[None]:
+        """Wrap the sending of a task. If that raises, the session that the task joins by default cannot commit."""
+        _candidates, default = self._choices()
+        return self._tally._transactions.publishing(default.session())
 
     def publish(
         self, topic: str, body: bytes, *, timeout_s: float | None = None, **options: Unpack[MessageOptions]
@@ -414,7 +419,7 @@ def _choose(candidates: tuple[_Transaction, ...], default: _Transaction) -> _Tra
     if any(each.is_async for each in default.writes):
         raise ConfigurationError(
             "Several async sessions are open and none is known to have written, so the task was not sent.",
-            hint="Call begin() on the session that the task is for, or close the others.",
+            hint="Begin the task's session with begin(), send the task after its first write, or close the others.",
         )
     return default
 

@@ -32,7 +32,8 @@ class DjangoSaga(BaseSaga):
             The id.
 
         Raises:
-            SagaExists: This id was started before. Let it roll the transaction back.
+            SagaExists: This id was started before. After any error, the transaction cannot commit unless it
+                rolls back to a savepoint from before the call.
             ConfigurationError: No `atomic()` block is open, a table is missing, or an argument is invalid.
 
         Example:

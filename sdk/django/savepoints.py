@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from tallymq._db.guard import guard_of
-from tallymq._db.guard.control import Kind, ending_in, parts_of
+from tallymq._db.guard.control import Kind, calls_procedure, ending_in, parts_of
 from tallymq._db.guard.savepoints import Savepoints
+from tallymq._db.guard.state import Refusal
 from tallymq._db.guard.swallowed import require_no_failure
-from tallymq._db.guard.undone import early_end
+from tallymq._db.guard.undone import early_end, ended_unseen, procedure_after_publish
 from tallymq.databases.schema import DIALECTS
 from tallymq.django.client import is_guarded
 from tallymq.django.undone import Stored
@@ -28,6 +30,11 @@ class Withdrawable:
         """React to the rollback of a savepoint that the message was published in."""
 
 
+def callbacks_of(connection: BaseDatabaseWrapper) -> list[object]:
+    """Return the on_commit callbacks of the open transaction."""
+    return [each for _savepoints, each, *_ in connection.run_on_commit]
+
+
 class Watcher:
     """The execute wrapper of one connection. It withdraws the `Withdrawable` callbacks of rolled-back savepoints."""
 
@@ -36,9 +43,9 @@ class Watcher:
         self._savepoints = Savepoints(lambda: len(connection.run_on_commit), self._withdraw)
         self.is_in_block = False
         """True inside our outermost `atomic()`, whose messages are stored only at its end."""
-        self.ending = ""
-        """The first words of a statement that was refused in that block because it would end the transaction. If the
-        setting GUARD is False, they are those of a ROLLBACK that has run.
+        self.refusal: Refusal | None = None
+        """Set once a statement was refused in that block, which then must not commit. If the setting GUARD is False, it
+        is set by a ROLLBACK that has run.
         """
 
     @classmethod
@@ -54,13 +61,35 @@ class Watcher:
             # Django has no signal for a commit or a rollback, and runs no execute wrapper for them.
             connection.__dict__.setdefault("commit", watcher._commit)
             connection.__dict__.setdefault("rollback", watcher._roll_back)
+        if connection.vendor == "mysql":
+            # Nor does it run one for callproc().
+            connection.__dict__.setdefault("create_cursor", watcher._create_cursor)
         return watcher
+
+    def _create_cursor(self, name: str | None = None) -> object:
+        cursor: Any = type(self._connection).create_cursor(self._connection, name)
+        plain = cursor.callproc
+
+        def callproc(*arguments: object, **named: object) -> object:
+            self._admit_procedure()
+            return plain(*arguments, **named)
+
+        cursor.callproc = callproc
+        return cursor
+
+    def _admit_procedure(self) -> None:
+        """Raise if our block has messages. They have no markers yet, so a procedure's ROLLBACK would not undo them."""
+        if not self.is_in_block or guard_of(self._connection) is not None or not is_guarded():
+            return
+        if any(isinstance(each, Withdrawable) for each in callbacks_of(self._connection)):
+            self.refusal = procedure_after_publish
+            raise self.refusal()
 
     def _commit(self) -> None:
         """Replace the connection's commit(). Django skips the on_commit callbacks that follow an interruption."""
         try:
             if not self._connection.in_atomic_block:
-                require_no_failure(each for _savepoints, each, *_ in self._connection.run_on_commit)
+                require_no_failure(callbacks_of(self._connection))
         except ConfigurationError:
             # Django rolls back only after its own errors.
             self._roll_back()
@@ -99,13 +128,20 @@ class Watcher:
         """Run a statement."""
         if (guard := guard_of(self._connection)) is not None:
             return guard.run(guard.statement(sql, lambda text: self._follow(text, execute, *others), others[0]))
-        if self.is_in_block and (ending := ending_in(parts := parts_of(self._connection.vendor, sql))):
-            if is_guarded():
-                self.ending = ending
-                raise early_end(ending)
-            if any(each.kind is Kind.ROLLBACK for each in parts):
-                self.ending = ending
+        if self.is_in_block:
+            self._admit(sql)
         return self._follow(sql, execute, *others)
+
+    def _admit(self, sql: str) -> None:
+        """Raise if a statement would end the transaction of our block."""
+        parts = parts_of(self._connection.vendor, sql)
+        if (ending := ending_in(parts)) and is_guarded():
+            self.refusal = partial(early_end, ending)
+            raise self.refusal()
+        if any(each.kind is Kind.ROLLBACK for each in parts):
+            self.refusal = ended_unseen
+        if calls_procedure(parts):
+            self._admit_procedure()
 
     def _follow(self, sql: str, execute: Callable[..., object], *others: object) -> object:
         if not self._connection.run_on_commit:

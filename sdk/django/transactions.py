@@ -29,13 +29,13 @@ from tallymq._db import status, txn_table
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import guard_of
 from tallymq._db.guard.swallowed import FailedPublish, require_no_failure
-from tallymq._db.guard.undone import early_end, ended_unseen, undone
+from tallymq._db.guard.undone import undone
 from tallymq._inbox.causes import identified
 from tallymq._produce.claims import Claim
 from tallymq._runtime import immediate, sending
 from tallymq._runtime.sending import UnitOfWork
 from tallymq.django.client import alias, is_guarded, tally
-from tallymq.django.savepoints import Watcher, Withdrawable
+from tallymq.django.savepoints import Watcher, Withdrawable, callbacks_of
 from tallymq.django.undone import Stored, is_undone
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import Body, DeliveryPath, MessageOptions
@@ -230,13 +230,13 @@ class Atomic(ContextDecorator):
         block = _blocks(connection).pop()
         if block.outermost:
             watcher = Watcher.of(connection)
-            ending = watcher.ending
-            watcher.ending = ""
+            refusal = watcher.refusal
+            watcher.refusal = None
             watcher.is_in_block = False
-            queued = [each for _savepoints, each, *_ in connection.run_on_commit if isinstance(each, _Queued)]
-            if kind is None and ending and (queued or is_guarded()):
+            queued = [each for each in callbacks_of(connection) if isinstance(each, _Queued)]
+            if kind is None and refusal is not None and (queued or is_guarded()):
                 block.inner.__exit__(ConfigurationError, None, None)
-                raise early_end(ending) if is_guarded() else ended_unseen()
+                raise refusal()
             if kind is None and queued and not connection.needs_rollback and not connection.closed_in_transaction:
                 _commit(connection, block, queued)
                 return
@@ -254,7 +254,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
     work.outgoing.extend(each.sent for each in queued)
     committed = _Committed(work, block.sent)
     try:
-        require_no_failure(each for _savepoints, each, *_ in connection.run_on_commit)
+        require_no_failure(callbacks_of(connection))
         client._drive(sending.store(work))
         others = [each for each in connection.run_on_commit if not isinstance(each[1], _Queued)]
         # Put our callback first, because an application callback that raises stops the callbacks after it.
@@ -326,7 +326,8 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
 
     Raises:
         ConfigurationError: A transaction is open only on another alias, or autocommit is off.
-        TallyError: The message is invalid or could not be stored.
+        TallyError: The message is invalid or could not be stored. After any error, the open transaction cannot commit,
+            unless the error leaves a nested block around the call.
 
     Example:
         publish("orders", {"id": order.pk}, key=str(order.customer_id))
@@ -353,7 +354,7 @@ def publishing(connection: BaseDatabaseWrapper) -> Iterator[None]:
     except Exception as error:
         if guard := guard_of(connection):
             guard.messages.add_failure(error)
-        else:
+        elif connection.in_atomic_block:
             Watcher.of(connection)
             transaction.on_commit(_Failed(error), using=connection.alias, robust=True)
         raise

@@ -8,7 +8,8 @@ from typing import Any, TypedDict, TypeVar, Unpack
 
 from tallymq._base import flows
 from tallymq._base.callables import accepts, check_function, finish, is_async, name_of, reject_unstarted, wraps_async
-from tallymq.exceptions import ConfigurationError, SagaExists
+from tallymq._base.records import Outgoing
+from tallymq.exceptions import ConfigurationError
 from tallymq.sagas.coordinator import Coordinator, SagaResult
 from tallymq.sagas.progress import DONE, FAILED
 from tallymq.types import Body, Message, MessageOptions, Retry
@@ -138,7 +139,8 @@ class Saga(BaseSaga):
             The id.
 
         Raises:
-            SagaExists: This id was started before. Let it roll the transaction back.
+            SagaExists: This id was started before. After any error, the transaction cannot commit unless it
+                rolls back to a savepoint from before the call.
             ConfigurationError: No transaction is open, a table is missing, or an argument is invalid.
 
         Example:
@@ -181,7 +183,8 @@ class AsyncSaga(BaseSaga):
             An awaitable of the id.
 
         Raises:
-            SagaExists: This id was started before. Let it roll the transaction back.
+            SagaExists: This id was started before. After any error, the transaction cannot commit unless it
+                rolls back to a savepoint from before the call.
             ConfigurationError: No transaction is open, a table is missing, or an argument is invalid.
 
         Example:
@@ -191,14 +194,17 @@ class AsyncSaga(BaseSaga):
         """
         flow = _start(self._coordinator, tx, body, id, options)
         client = self._coordinator.client()
-        awaited = client._expect_await(client._connection_of(tx))
+        connection = client._connection_of(tx)
+        awaited = client._expect_await(connection)
 
         async def start() -> str:
             # Only at the end: it may run in a task that nothing waits for.
             try:
                 started = await flows.run_async(flow)
-            except SagaExists:
-                awaited()
+            except Exception:
+                # A transaction that still takes messages has recorded the failure, where a savepoint can withdraw it.
+                if client._transactions.of(connection) or client._transactions.binding_of(connection):
+                    awaited()
                 raise
             awaited()
             return started
@@ -217,11 +223,12 @@ def _start(
     with client._transactions.publishing(connection):
         saga = coordinator.new(body, saga_id, options)
 
+    def send(message: Outgoing) -> None:
+        client._publish_with(connection, message, None)
+
     def start() -> flows.Flow[str]:
         with client._transactions.publishing(connection):
-            return (
-                yield from coordinator.start(connection, saga, lambda it: client._publish_with(connection, it, None))
-            )
+            return (yield from coordinator.start(connection, saga, send))
 
     return start()
 

@@ -153,9 +153,9 @@ def ending_in(parts: list[Part]) -> str:
     return next((each.name for each in parts if each.kind in ENDINGS), "")
 
 
-def procedure_in(parts: list[Part]) -> str:
-    """Return a name for the call of a stored procedure that may end the transaction unseen, or ""."""
-    return "A stored procedure after a publish" if any(each.kind is Kind.PROCEDURE for each in parts) else ""
+def calls_procedure(parts: list[Part]) -> bool:
+    """Return whether a statement runs code in the server that may end the transaction unseen."""
+    return any(each.kind is Kind.PROCEDURE for each in parts)
 
 
 def _kind_of_query(dialect: str, query: str, first_word: str) -> Kind:

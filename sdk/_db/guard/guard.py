@@ -66,7 +66,7 @@ class Guard:
         self.link = Link(adapter, connection)
         # The adapter needs the parts above, and provides an ORM's checkpoints to the parts below.
         self.link.hooks = adapter.hook(connection, self)
-        self.transaction = Transaction(self.link, policy, self.attempt, has_queried=has_queried)
+        self.transaction = Transaction(self.link, policy, self.attempt, self.messages, has_queried=has_queried)
         self.statements = Statements(self.link, self.transaction, self.messages, only_watches=self.only_watches)
         _guards[self.link.key] = self
         # The variable is never reset, because a framework may leave the block in another context.

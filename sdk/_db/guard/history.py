@@ -69,8 +69,6 @@ class History:
         """Whether the application has committed, and no statement has followed its last commit or rollback. If so, the
         application believes that no transaction is open.
         """
-        self.message_count = 0
-        self.write_count = 0
         self.loss: Loss | None = None
         """The first transient loss, or else the last loss."""
 
@@ -104,7 +102,6 @@ class History:
             return
         self._unit.has_writes |= part.kind is not Kind.MAY_WRITE
         self._unit.may_have_writes = True
-        self.write_count += part.kind is not Kind.MAY_WRITE
         if self._writes_first is None:
             self._writes_first = True
 
@@ -118,7 +115,6 @@ class History:
             self._writes_first = bool(self._writes_first)
             self._unit.begins_with_message = True
         self._unit.has_messages = True
-        self.message_count += 1
 
     def committed(self) -> None:
         """Record a commit."""

@@ -20,3 +20,7 @@ class Messages:
     def add_failure(self, error: BaseException) -> None:
         """Record a failed publish."""
         self.queue.append(FailedPublish(error))
+
+    def drop_failures(self) -> None:
+        """Forget the failed publishes, because a real rollback has undone the changes before them."""
+        self.queue[:] = [each for each in self.queue if not isinstance(each, FailedPublish)]

@@ -174,5 +174,5 @@ class Statements:
         return Checked("".join(each.text for each in sent), sent, tuple(from_commit))
 
     def _instead_of_rollback(self) -> Checked:
-        sql = self._transaction.replace_rollback(has_other_messages=self._messages.has_others)
+        sql = self._transaction.replace_rollback()
         return Checked(sql, control.parts_of(self._link.dialect, sql))

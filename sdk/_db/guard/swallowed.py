@@ -23,6 +23,8 @@ def require_no_failure(messages: Iterable[object]) -> None:
     for each in messages:
         if isinstance(each, FailedPublish):
             raise ConfigurationError(
-                f"A publish or a saga's start has failed with {each.error}, so the transaction cannot commit.",
-                hint="Let the error leave the transaction, or put the change and its message into a savepoint.",
+                f"A publish or a saga's start has failed with {each.error}, and the program went on. The transaction "
+                "would lack that message, so it does not commit.",
+                hint="Let the error leave the transaction. To go on instead, put the change and its message into a "
+                "savepoint, and catch the error outside it.",
             )

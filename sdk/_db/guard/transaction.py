@@ -11,6 +11,7 @@ from tallymq._db.guard.first_reads import FirstReads
 from tallymq._db.guard.history import History
 from tallymq._db.guard.link import Link
 from tallymq._db.guard.local_settings import LocalSettings
+from tallymq._db.guard.messages import Messages
 from tallymq._db.guard.policy import Policy
 from tallymq._db.guard.state import State
 from tallymq._db.guard.undone import ended_unseen, undone
@@ -20,8 +21,9 @@ from tallymq._db.steps import Statement
 class Transaction:
     """Keeps the checkpoints, the history and the state of one real transaction in step. `link` must be hooked."""
 
-    def __init__(self, link: Link, policy: Policy, attempt: Attempt, *, has_queried: bool) -> None:
+    def __init__(self, link: Link, policy: Policy, attempt: Attempt, messages: Messages, *, has_queried: bool) -> None:
         self._link = link
+        self._messages = messages
         self._policy = policy
         self._attempt = attempt
         self.state = State()
@@ -118,12 +120,8 @@ class Transaction:
         if not loses_work and (mark := self._link.adapter.mark()) is not None:
             yield self._link.execute(mark)
 
-    def replace_rollback(self, *, has_other_messages: bool) -> str:
-        """Record a ROLLBACK statement, and return the one statement to send in its place.
-
-        Args:
-            has_other_messages: Whether a bound session or Django keeps messages, which the guard cannot withdraw.
-        """
+    def replace_rollback(self) -> str:
+        """Record a ROLLBACK statement, and return the one statement to send in its place."""
         loses_work = self._begin_rollback()
         if self.checkpoints.name:
             return f"ROLLBACK TO SAVEPOINT {self.checkpoints.name}"
@@ -133,7 +131,7 @@ class Transaction:
             self.note_real_rollback()
         # SQLite has no AND CHAIN, so its transaction ends here, and a later statement might commit by itself.
         can_chain = self._link.dialect != "sqlite"
-        if has_other_messages or not can_chain:
+        if self._messages.has_others or not can_chain:
             self.state.doom()
         return "ROLLBACK AND CHAIN" if can_chain else "ROLLBACK"
 
@@ -147,6 +145,8 @@ class Transaction:
         # function, counts as work only if an error has forced the rollback.
         loses_work = self.history.would_lose_work(counts_possible_writes=self.history.has_error)
         self.history.rolls_back()
+        if not self.checkpoints.is_set:
+            self._messages.drop_failures()
         return loses_work
 
     def note_real_rollback(self) -> None:

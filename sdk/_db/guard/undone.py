@@ -81,6 +81,15 @@ def early_end(what: str) -> ConfigurationError:
     )
 
 
+def procedure_after_publish() -> ConfigurationError:
+    """Return the error for a call of a MySQL procedure while a bound session or Django has unsent messages."""
+    return ConfigurationError(
+        "A stored procedure may commit or roll back without the transaction's messages, so it was not run after a "
+        "publish, and nothing commits.",
+        hint="Publish after the call, or use a `with tally.transaction(...)` block, which notices an early end.",
+    )
+
+
 def cannot_imitate(what: str) -> ConfigurationError:
     """Return the error for a commit that a savepoint cannot stand in for."""
     return ConfigurationError(

@@ -82,13 +82,7 @@ def allowed_errors(program):
     if "close" in drops_work or (drops_first_work and program.mode == "block"):
         # test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message
         allowed.append(UNDONE)
+    if "index" in program.listeners and re.search("add.* commit ", program.steps):
+        # test_a_listener_that_replaces_the_objects_for_after_commit_is_refused
+        allowed.append("replaced what they had collected")
     return allowed
-
-
-def overwrites_index(program):
-    """Return whether a second `before_commit` overwrites what the first has collected for `after_commit`.
-
-    Only real commits run `after_commit` in between, so the client logs a warning that names `guard=False`.
-    """
-    pattern = r"add.* commit .*(commit|function|write|add|durable|savepoint|swallow|event|mail)"
-    return "index" in program.listeners and bool(re.search(pattern, program.steps))

@@ -16,7 +16,7 @@ from tests.compatibility.releases import VERSION_0_2
 from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.generated import LISTENERS, Generated, vocabulary
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
-from tests.sdk.catalogue.refusals import allowed_errors, overwrites_index
+from tests.sdk.catalogue.refusals import allowed_errors
 from tests.support.releases import RELEASES
 from tests.support.sdk.program_generator import Grammar
 from tests.support.seeds import SAMPLE_SEED
@@ -123,8 +123,6 @@ def fault_of(bare, current, release):
         expected = observe(bare, program, "bare")
         assert expected["errors"] == [], f"{program} fails on the bare driver"
         seen = observe(current, program, program.mode)
-        if overwrites_index(program) and "results" in seen:
-            seen["results"] = expected["results"]
         if seen == expected or is_allowed_refusal(current, program, seen):
             return None
         right = [each for each in COMPARED_RELEASES if observe(release(each), program, program.mode) == expected]

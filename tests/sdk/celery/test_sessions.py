@@ -8,12 +8,13 @@ from contextlib import suppress
 
 import pytest
 from celery import Celery, chord, states
+from kombu.exceptions import OperationalError
 from kombu.utils.imports import symbol_by_name
 from sqlalchemy import create_engine, event, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import scoped_session, sessionmaker
 
-from tallymq import Tally
+from tallymq import ConfigurationError, Tally
 from tallymq._pruning import upkeep
 from tallymq.celery import InboxTask, topics
 from tallymq.celery.payloads import PLACE, Place
@@ -91,6 +92,32 @@ def test_a_session_that_was_begun_in_another_context_carries_tasks_once_it_is_us
         session.execute(DEBIT)
         shop.app.send_task("rolled back")
     assert shop.sent() == []
+
+
+async def test_a_task_is_refused_until_it_is_clear_which_async_session_it_is_for(memory_broker, shop_client, path):
+    engine = create_async_engine(f"sqlite+aiosqlite:///{path}")
+    shop = Shop(memory_broker, shop_client, async_sessionmaker(engine))
+    with shop.app, shop.connection:
+        async with shop.sessions() as order, shop.sessions() as login:
+            for session in (order, login):
+                await session.execute(text("SELECT 1"))
+            with pytest.raises(ConfigurationError, match="Several async sessions"):
+                shop.app.send_task("unclear")
+            await order.execute(DEBIT)
+            shop.app.send_task("receipt")
+            await order.commit()
+        assert (await asyncio.to_thread(shop.take)).headers["task"] == "receipt"
+    await engine.dispose()
+
+
+def test_a_session_does_not_commit_without_a_task_that_was_refused(shop, path):
+    with shop.sessions() as session:
+        session.execute(DEBIT)
+        with pytest.raises(OperationalError):
+            shop.app.send_task("too large", ["x" * 5_000_000])
+        with pytest.raises(ConfigurationError, match="does not commit"):
+            session.commit()
+    assert balance(path) == 1_000
 
 
 async def test_concurrent_async_sessions_each_carry_their_own_tasks(memory_broker, shop_client, path):

@@ -238,34 +238,30 @@ async def test_a_commit_is_asynchronous_only_if_all_its_work_allows_that(kit, me
 
 
 @only("sqlalchemy-session-pysqlite")
-@pytest.mark.parametrize("place_of_events", ["object", "closure"])
-async def test_a_listener_publishes_the_events_that_follow_the_last_commit(kit, memory_broker, place_of_events):
+async def test_a_listener_publishes_the_events_that_follow_the_last_commit(kit, memory_broker):
     def publish_events(_session):
-        for events in (account.events, queue):
-            while events:
-                tx.publish("out", events.pop())
+        while account.events:
+            tx.publish("out", account.events.pop())
 
-    queue = [1]
     sqlalchemy.event.listen(kit.sessions, "before_commit", publish_events)
     with client(kit, memory_broker) as tally, kit.sessions() as db:
         with tally.transaction(db) as tx:
             account = db.get_one(Account, "it")
-            account.events = []
+            account.events = [1]
             account.balance += 3
             db.commit()
-            (account.events if place_of_events == "object" else queue).append(2)
+            account.events.append(2)
         assert await books(kit, memory_broker) == (3, 3)
 
 
 @only("sqlalchemy-session-pysqlite")
-async def test_the_real_commit_does_not_repeat_a_listeners_message(kit, memory_broker, caplog):
+async def test_the_real_commit_does_not_repeat_a_listeners_message(kit, memory_broker):
     with client(kit, memory_broker) as tally, kit.sessions() as db:
         with tally.transaction(db) as tx:
             sqlalchemy.event.listen(db, "before_commit", lambda _session: tx.publish("out", 1))
             kit.run(db, ADD + "1")
             db.commit()
         assert await books(kit, memory_broker) == (1, 1)
-    assert "do not run again" in caplog.text
 
 
 @only("sqlite3", "sqlalchemy-asyncsession-aiosqlite")
@@ -532,30 +528,6 @@ async def test_a_bound_session_does_not_commit_without_a_saga_that_was_not_await
         with pytest.raises(ConfigurationError, match="not awaited"):
             await session.commit()
     assert kit.bank.balance() == 1_000
-
-
-@only("sqlite3", "aiosqlite")
-async def test_each_immediate_publish_in_a_transaction_warns_once_unless_it_is_meant(
-    kit, memory_broker, caplog, monkeypatch
-):
-    monkeypatch.setattr("tallymq._base.call_sites._logged", set())
-    tally = client(kit, memory_broker)
-
-    async def handle(_message, _db):
-        await done(tally.publish("out", 1))
-
-    tally.consumer("in", group="bank")(kit.as_handler(handle))
-    async with Running(tally, kit), kit.open() as db:
-        for _again in range(2):
-            async with entered(tally.transaction(db)):
-                await done(tally.publish("in", 0))
-                await done(tally.publish("in", 0, immediate=True))
-                with pytest.raises(TypeError, match="immediate"):
-                    tally.publish(db, "in", 0, immediate=True)
-            await done(tally.publish("in", 0))
-        assert await books(kit, memory_broker) == (0, 6)
-    warned = [each.args for each in caplog.records if "immediate=True" in each.message]
-    assert [(file, topic) for file, _line, topic in warned] == [(__file__, "in"), (__file__, "out")]
 
 
 @pytest.mark.usefixtures("without_collector")

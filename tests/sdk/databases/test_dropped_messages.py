@@ -4,11 +4,12 @@ import gc
 from contextlib import suppress
 
 import pytest
-from sqlalchemy import create_engine
+from sqlalchemy import create_engine, text
+from sqlalchemy.exc import OperationalError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from tallymq import AsyncTally, Tally
+from tallymq import AsyncTally, ConfigurationError, Tally
 
 pytestmark = pytest.mark.usefixtures("unlogged_call_sites")
 
@@ -18,8 +19,6 @@ WARNING = "published a message that was not sent"
 @pytest.mark.parametrize(
     ("steps", "warnings"),
     [
-        ("commit publish close", 1),
-        ("commit publish reset", 1),
         ("commit publish fail", 1),
         ("commit publish forget", 1),
         ("publish close publish close", 1),
@@ -56,15 +55,48 @@ def test_only_a_message_that_is_dropped_unasked_is_reported(memory_broker, path,
     assert sum(WARNING in each and __file__ in each for each in caplog.messages) == warnings
 
 
-async def test_an_async_session_names_the_line_too(memory_broker, path, caplog):
+@pytest.mark.parametrize("ending", ["close", "reset"])
+def test_a_message_after_the_last_commit_raises_and_the_session_stays_usable(memory_broker, path, ending):
+    engine = create_engine(f"sqlite:///{path}")
+    sessions = sessionmaker(engine)
+    with Tally(memory_broker.url, service="bank", database=sessions) as tally, sessions() as session:
+        tally.bind(sessions)
+        session.commit()
+        tally.publish(session, "users", "dropped")
+        session.execute(text("SELECT 1"))
+        with pytest.raises(ConfigurationError, match="after the session's last commit"):
+            getattr(session, ending)()
+        assert engine.pool.checkedout() == 0
+        tally.publish(session, "users", "sent")
+        session.commit()
+        memory_broker.wait_until_idle()
+    engine.dispose()
+    assert [each.text() for each in memory_broker.messages("users")] == ["sent"]
+
+
+@pytest.fixture
+async def async_client(memory_broker, path):
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}")
     sessions = async_sessionmaker(engine)
     async with AsyncTally(memory_broker.url, service="bank", database=sessions) as tally:
         tally.bind(sessions)
-        async with sessions() as session:
-            await tally.publish(session, "users", 1)
-            await session.rollback()
-            await session.commit()
-            await tally.publish(session, "users", 2)
+        yield tally, sessions
     await engine.dispose()
+
+
+async def test_an_async_session_raises_too(async_client):
+    tally, sessions = async_client
+    with pytest.raises(ConfigurationError, match="after the session's last commit"):  # noqa: PT012
+        async with sessions() as session:
+            await session.commit()
+            await tally.publish(session, "users", 1)
+
+
+async def test_an_async_session_keeps_the_error_that_has_ended_its_changes(async_client, caplog):
+    tally, sessions = async_client
+    with pytest.raises(OperationalError):  # noqa: PT012
+        async with sessions() as session:
+            await session.commit()
+            await tally.publish(session, "users", 1)
+            await session.execute(text("UPDATE missing SET balance = 0"))
     assert sum(WARNING in each and __file__ in each for each in caplog.messages) == 1

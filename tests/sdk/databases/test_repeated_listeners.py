@@ -1,13 +1,12 @@
-"""A `before_commit` listener may run again for the client's commit, after the program's own."""
-
-import itertools
+"""A `before_commit` listener runs again for the client's commit only if the program has done more since its own."""
 
 import pytest
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.orm import sessionmaker
 
-from tallymq import ConfigurationError, Tally
+from tallymq import ConfigurationError, Retry, Tally
 from tests.support.sdk.banks import balance
+from tests.support.sdk.sqlalchemy import Account
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.usefixtures("unlogged_call_sites"), pytest.mark.sample(1, rest="long")]
@@ -25,7 +24,10 @@ def sessions(path):
 
 @pytest.fixture(params=["block", "bound block", "handler"])
 def run(request, memory_broker, sessions):
-    """Return a function that runs a program whose listener publishes `events(session)`. It returns what is sent."""
+    """Return a function that runs a program whose listener publishes `events(session)`. It returns what is sent.
+
+    The reason of a handler's dead letter is raised, like the error of a block.
+    """
 
     def run(program, events=lambda _session: (), **options):
         memory_broker.create_topic("out", 1)
@@ -34,13 +36,15 @@ def run(request, memory_broker, sessions):
             if request.param == "bound block":
                 tally.bind(sessions)
             if request.param == "handler":
-                tally.consumer("transfers")(lambda message, db: program(db))
+                tally.consumer("transfers", retry=Retry(1))(lambda message, db: program(db))
                 tally.start()
                 tally.publish("transfers", 1)
             else:
                 with sessions() as db, tally.transaction(db):
                     program(db)
             memory_broker.wait_until_idle(DEADLINE_S)
+        if request.param == "handler" and (letters := memory_broker.dead_letters("transfers", "bank")):
+            raise ConfigurationError(letters[0].reason)
         return [each.json() for each in memory_broker.messages("out")]
 
     return run
@@ -61,30 +65,26 @@ def drained_events(db):
     return db.info.pop("events", ())
 
 
-@pytest.mark.parametrize(
-    ("rule", "fees", "warns"),
-    [(None, 2, True), ("skip_rerun", 1, False), ("rerun", 2, False), ("0.4", 1, False), ("0.5", 2, False)],
-)
-def test_a_repeated_run_that_writes_warns_until_a_rule_is_chosen(run, sessions, path, caplog, rule, fees, warns):
+@pytest.mark.parametrize("rule", [None, "skip_rerun", "0.4"])
+def test_a_listener_writes_once_if_the_program_ends_with_its_commit(run, sessions, path, rule):
     event.listen(sessions, "before_commit", lambda db: kept_events(db) and db.execute(FEE))
     run(debit, listener_rule=rule)
-    assert balance(path) == 900 - fees
-    assert any("listener_rule" in each and __file__ in each for each in caplog.messages) == warns
+    assert balance(path) == 899
 
 
-@pytest.mark.parametrize("options", [{}, {"guard": "connection"}, {"listener_rule": "skip_rerun"}], ids=str)
-def test_a_repeated_run_sends_no_message_twice(run, sessions, options):
+def test_a_listener_runs_again_for_a_write_after_the_commit(run, sessions, path):
+    event.listen(sessions, "before_commit", lambda db: kept_events(db) and db.execute(FEE))
+    run(lambda db: (debit(db), db.execute(DEBIT)))
+    assert balance(path) == 798
+
+
+def test_events_that_after_commit_clears_are_sent_once(run, sessions):
     event.listen(sessions, "after_commit", drained_events)
-    assert run(debit, kept_events, **options) == [50, 50]
+    assert run(debit, kept_events) == [50, 50]
 
 
-def test_a_repeated_run_sends_what_was_added_since(run):
-    assert run(lambda db: (debit(db), db.info["events"].extend([50, 7])), kept_events) == [50, 50, 50, 7]
-
-
-def test_an_equal_event_that_follows_the_commit_is_sent_in_its_place(run, caplog):
+def test_an_equal_event_that_follows_the_commit_is_sent_in_its_place(run):
     assert run(lambda db: (debit(db), db.info.update(events=[50, 7])), drained_events) == [50, 50, 50, 7]
-    assert "listener_rule" not in caplog.text
 
 
 def test_a_message_of_a_failed_commit_has_no_repeat(run):
@@ -103,38 +103,43 @@ def test_a_message_of_a_failed_commit_has_no_repeat(run):
     assert run(program, events) == [100]
 
 
-def test_the_rule_of_0_5_sends_all_that_the_repeated_run_publishes(run):
-    assert run(debit, kept_events, listener_rule="rerun") == [50] * 4
-
-
-@pytest.mark.parametrize("guard", [True, "connection"])
-def test_the_rule_of_0_5_finds_an_event_outside_the_session(run, guard):
-    class Events(list):
-        def __call__(self, _db):
-            while self:
-                yield self.pop()
-
-    events = Events([1])
-    assert run(lambda db: (db.commit(), events.append(2)), events, guard=guard, listener_rule="rerun") == [1, 2]
-
-
-def test_equal_messages_of_two_commits_are_all_sent(run, caplog):
+def test_equal_messages_of_two_commits_are_all_sent(run, sessions):
+    event.listen(sessions, "after_commit", drained_events)
     assert run(lambda db: (debit(db), debit(db)), drained_events) == [50] * 4
-    assert "same message" not in caplog.text
 
 
-def test_a_repeat_that_differs_gets_a_warning(run, caplog):
-    ids = itertools.count()
-    run(debit, lambda db: [next(ids) for _ in kept_events(db)])
-    assert "have written or published" in caplog.text
+@pytest.mark.parametrize(
+    "more", [lambda db: db.execute(FEE), lambda db: db.info["events"].append(7)], ids=["sql", "event"]
+)
+def test_events_that_would_be_published_twice_are_refused(run, sessions, path, more):
+    event.listen(sessions, "after_commit", drained_events)
+    with pytest.raises(ConfigurationError, match="published a message twice"):
+        run(lambda db: (debit(db), more(db)), kept_events)
+    assert balance(path) == 1_000
 
 
-def test_events_that_outlast_a_commit_and_more_work_get_a_warning(run, caplog):
-    run(lambda db: (debit(db), db.execute(FEE)), kept_events)
-    assert "clear the published events in before_commit" in caplog.text
+def open_two_accounts(db):
+    for name in ("a", "b"):
+        db.add(Account(id=name, balance=0))
+        db.commit()
 
 
-@pytest.mark.parametrize("options", [{"listener_rule": 0.4}, {"guard": "session"}, {"guard": 1}])
+def test_a_listener_that_replaces_the_objects_for_after_commit_is_refused(run, sessions):
+    event.listen(sessions, "before_commit", lambda db: db.info.update(new=list(db.new)))
+    event.listen(sessions, "after_commit", lambda db: db.info.pop("new", None))
+    with pytest.raises(ConfigurationError, match="replaced what they had collected"):
+        run(open_two_accounts)
+
+
+def test_a_listener_that_adds_to_the_objects_for_after_commit_loses_none(run, sessions):
+    indexed = []
+    event.listen(sessions, "before_commit", lambda db: db.info.setdefault("new", []).extend(db.new))
+    event.listen(sessions, "after_commit", lambda db: indexed.extend(db.info.pop("new", ())))
+    run(open_two_accounts)
+    assert len(indexed) == 2
+
+
+@pytest.mark.parametrize("options", [{"listener_rule": "rerun"}, {"guard": "session"}, {"guard": 1}])
 def test_an_unknown_choice_is_refused(options):
     with pytest.raises(ConfigurationError, match=f"{next(iter(options))} is"):
         Tally("memory://", **options)

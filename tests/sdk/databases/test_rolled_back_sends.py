@@ -345,7 +345,7 @@ def test_in_a_block_of_another_database_alone_nothing_is_published(django_bank: 
         publish("transfers", "too early")
     assert django_bank.bodies() == []
     with transaction.atomic(using="other"):
-        tally().publish("transfers", "on purpose")
+        tally().publish("transfers", "on purpose", immediate=True)
     around = transaction.atomic(using="other")
     around._from_testcase = True
     with around:

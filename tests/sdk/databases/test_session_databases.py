@@ -24,7 +24,7 @@ def engines(bank: Bank, money: Path) -> tuple[Engine, Engine]:
 
 
 def test_a_session_that_only_read_another_database_sends_as_any_other(
-    memory_broker: Broker, engines: tuple[Engine, Engine], caplog: pytest.LogCaptureFixture
+    memory_broker: Broker, engines: tuple[Engine, Engine]
 ) -> None:
     """For example, a login is read from a separate database, or data from a replica."""
     main, other = engines
@@ -34,17 +34,15 @@ def test_a_session_that_only_read_another_database_sends_as_any_other(
         with sessions.begin() as session:
             tally.publish(session, "transfers", session.get_one(Account, "it").balance)
     assert [message.json() for message in memory_broker.messages("transfers")] == [1_000]
-    assert "each commits by itself" not in caplog.text
     for engine in engines:
         engine.dispose()
 
 
 @pytest.mark.parametrize("is_flushed", [True, False])
-def test_a_session_that_changed_another_database_alone_sends_nothing(
+def test_a_session_that_changed_another_database_sends_nothing(
     memory_broker: Broker,
     engines: tuple[Engine, Engine],
     money: Path,
-    caplog: pytest.LogCaptureFixture,
     is_flushed: bool,
 ) -> None:
     main, other = engines
@@ -60,17 +58,15 @@ def test_a_session_that_changed_another_database_alone_sends_nothing(
     with Tally(memory_broker.url, group="bank-a", checker=main) as tally:
         tally.bind(sessions)
         with (
-            pytest.raises(ConfigurationError, match=r"but has changed Engine\(.*money\.db"),
+            pytest.raises(ConfigurationError, match=r"but it has changed Engine\(.*money\.db"),
             sessions.begin() as session,
         ):
             transfer(session)
-        assert (balance(money), memory_broker.transactions()) == (1_000, [])
-        # Declaring that both databases belong to the transaction logs one warning.
-        for _again in range(2):
-            with sessions.begin() as session:
-                session.connection()
-                transfer(session)
-    assert (balance(money), len(memory_broker.messages("transfers"))) == (800, 2)
-    assert caplog.text.count("each commits by itself") == 1
+        with sessions() as session:
+            session.connection()
+            transfer(session)
+            with pytest.raises(ConfigurationError, match="commits by itself"):
+                session.commit()
+    assert (balance(money), memory_broker.transactions()) == (1_000, [])
     for engine in engines:
         engine.dispose()

@@ -1,11 +1,11 @@
 """Sagas run on every driver, in both modes, and in one trace."""
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 import pytest
 
-from tallymq import Decline, SagaExists, Step
-from tests.support.sdk.adapter_clients import Running
+from tallymq import ConfigurationError, Decline, SagaExists, Step
+from tests.support.sdk.adapter_clients import Running, client, only
 from tests.support.sdk.adapters import ADD, SUBTRACT, done, entered, raise_if
 from tests.support.sdk.sagas import HOUR_S, step
 from tests.support.traces import recorded
@@ -73,3 +73,21 @@ def test_one_trace_covers_a_saga_and_leaves_out_its_timers(world):
         span.name for span in spans
     }
     assert all(span.status.is_ok for span in spans)
+
+
+@only("aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
+@pytest.mark.parametrize("undoes", [True, False])
+async def test_after_an_async_start_has_failed_only_a_savepoint_lets_the_transaction_commit(kit, memory_broker, undoes):
+    tally = client(kit, memory_broker)
+    transfer = tally.saga("transfer", [Step("credits", group="bank")])
+    async with Running(tally, kit), (kit.sessions or kit.open)() as db:
+        with nullcontext() if undoes else pytest.raises(ConfigurationError, match="failed with SagaExists"):
+            async with db.begin() if kit.sessions else tally.transaction(db) as tx:
+                await transfer.start(db, 1, id=17)
+                savepoint = db.begin_nested if kit.sessions else tx.savepoint
+                with suppress(SagaExists):
+                    async with savepoint() if undoes else nullcontext():
+                        await kit.run(db, SUBTRACT)
+                        await transfer.start(db, 1, id=17)
+    assert len(kit.bank.ask("SELECT state FROM tallymq_saga")) == undoes
+    assert kit.bank.balance() == 1_000

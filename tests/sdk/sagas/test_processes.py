@@ -7,7 +7,7 @@ import sqlite3
 
 import pytest
 
-from tallymq import AsyncTally, Decline, Retry, SagaExists, Tally
+from tallymq import AsyncTally, ConfigurationError, Decline, Retry, SagaExists, Tally
 from tallymq._db import left_behind
 from tallymq.sagas import command_of, replies, timers
 from tests.support import replicas
@@ -196,16 +196,20 @@ def test_a_starter_with_few_rights_on_the_barrier_table_refunds_once(request, de
         assert bank.balance() == 1_001
 
 
-@pytest.mark.parametrize(("debits", "undoes"), [(True, False), (True, True), (False, False)])
-def test_a_caught_saga_exists_warns_if_earlier_changes_commit(world, caplog, debits, undoes):
+@pytest.mark.parametrize("undoes", [True, False])
+def test_after_a_caught_saga_exists_only_a_savepoint_lets_the_block_commit(world, undoes):
     world.declare(step("a"))
-    with contextlib.closing(sqlite3.connect(world.shop_path, timeout=30)) as db, world.shop.transaction(db) as tx:
+    outcome = contextlib.nullcontext() if undoes else pytest.raises(ConfigurationError, match="failed with SagaExists")
+    with (
+        contextlib.closing(sqlite3.connect(world.shop_path, timeout=30)) as db,
+        outcome,
+        world.shop.transaction(db) as tx,
+    ):
         world.saga.start(tx, 1, id=17)
         with contextlib.suppress(SagaExists), tx.savepoint() if undoes else contextlib.nullcontext():
-            if debits:
-                world.act(db, "debit")
+            world.act(db, "debit")
             world.saga.start(tx, 1, id=17)
-    assert ("SagaExists was caught" in caplog.text) == bool(world.ends) == (debits and not undoes)
+    assert not world.ends
 
 
 @pytest.mark.parametrize("has_key", [True, False])
