@@ -27,12 +27,19 @@ class _FieldUnit(click.Choice):  # type: ignore[type-arg]  # older versions of c
         return field, super().convert(unit if field else value, param, ctx)
 
 
+def _row_count(text: str) -> int | str:
+    """Parse N or `any`."""
+    if text != "any" and not text.isdecimal():
+        raise click.BadParameter("Give a number of rows, or any.")
+    return text if text == "any" else int(text)
+
+
 @click.command(
     cls=Command,
     examples=(
         "tallymq sink orders sqlite:///shop.db --group archive --into orders",
         "tallymq sink orders --group audit --into event --columns id=@id,data=@body",
-        "tallymq sink paid --group shop --sql 'UPDATE orders SET paid = :amount WHERE id = :@key'",
+        "tallymq sink paid --group shop --expect-rows 1 --sql 'UPDATE orders SET paid = :amount WHERE id = :@key'",
     ),
 )
 @click.argument("topic")
@@ -45,7 +52,12 @@ class _FieldUnit(click.Choice):  # type: ignore[type-arg]  # older versions of c
 @click.option(
     "--columns", default="", metavar="COLUMN=FIELD,...", help="With --into.  [default: each field of the body]"
 )
-@click.option("--expect-rows", type=click.IntRange(0), metavar="N", help="Each statement must match so many rows.")
+@click.option(
+    "--expect-rows",
+    type=_row_count,
+    metavar="N|any",
+    help="Each statement must match so many rows. Required if one may match none, such as an UPDATE.",
+)
 @click.option("--retry", is_flag=True, help="Retry what the database refuses, before it becomes a dead letter.")
 @click.option("--time-zone", metavar="NAME", help="The zone of columns and times that have none.  [default: UTC]")
 @click.option(
@@ -59,10 +71,9 @@ class _FieldUnit(click.Choice):  # type: ignore[type-arg]  # older versions of c
 @click.option("--base64", multiple=True, metavar="FIELD", help="Decode this field from base64; may be repeated.")
 @click.option(
     "--reading",
-    type=click.Choice(["portable", "database", "0.3", "0.4"]),
-    metavar="[portable|database]",
-    help="Read local times, JSON in strings, and flags for text alike on every server (portable, or 0.4), or by the "
-    "server's own rules (database, or 0.3).  [default: portable, and log an error where they differ]",
+    type=click.Choice(["portable", "database"]),
+    help="Read local times, JSON in strings, and flags for text alike on every server (portable), or by the server's "
+    "own rules (database).  [default: portable, but a server outside UTC needs --time-zone for local times]",
 )
 @click.option("--start-at", default="earliest", show_default=True, help="For a new group: also latest, or a time.")
 @click.option("--tags", metavar="TAGS", help="Only messages with these tags, `a || b`.")
@@ -82,7 +93,7 @@ def sink(
     sql: Sequence[str],
     into: str,
     columns: str,
-    expect_rows: int | None,
+    expect_rows: int | str | None,
     retry: bool,
     time_zone: str | None,
     time_unit: Sequence[tuple[str, str]],
@@ -109,8 +120,8 @@ def sink(
     from tallymq.sink.drivers import driver_of, without_driver
     from tallymq.sink.fields import key_of
     from tallymq.sink.handler import Sink, logged_cause
-    from tallymq.sink.readings import READING_OF_RELEASE, ValueOptions
-    from tallymq.sink.running import check, log_risks, run_sink
+    from tallymq.sink.readings import ValueOptions
+    from tallymq.sink.running import check, run_sink
     from tallymq.sink.targets import Statements, Table
 
     if len(urls) > 1 or not is_url(given_url(urls)) or is_url(topic):
@@ -124,23 +135,26 @@ def sink(
         raise click.UsageError(f"--time-zone: {time_zone!r} is not the name of a zone, such as Europe/Berlin or UTC.")
     warn_of_slips(run.printer, f"Group {group} on {topic}", options)
     units = {key_of(field): unit for field, unit in time_unit}
-    reading = READING_OF_RELEASE.get(reading or "", reading)
-    values = ValueOptions(zone, units, frozenset(map(key_of, base64)), reading)
+    encoded = frozenset(map(key_of, base64))
+    values = ValueOptions(zone, units, encoded, reading or "portable", assumes_utc=reading == "portable")
     with usage_errors(), listening(listen_http) as listener:
         read_url = url_reader(urls)
         database = Database(lambda: without_driver(read_url()))
         driver = driver_of(database.url, reading)
         driver.source = database.source_by(lambda url: driver_of(url, reading).source)
         target = Statements(driver, sql) if sql else Table(driver, into, columns)
-        handler = Sink(driver, target, group, expect_rows, retries=retry, options=values)
+        rows = expect_rows if isinstance(expect_rows, int) else None
+        handler = Sink(driver, target, group, rows, retries=retry, options=values)
         check(database, handler)
+        handler.check_options()
+        if expect_rows is None and isinstance(target, Statements):
+            target.require_no_search()
         keep = None if inbox_keep is None else timedelta(milliseconds=inbox_keep)
         with (
             run.client(inbox=driver.source, inbox_keep=keep) as client,
             logging_to_stderr(database, "tallymq.sink", logged_cause),
         ):
             logging.getLogger("psycopg").addFilter(_is_informative)
-            log_risks(handler, reading)
             client.consumer(topic, group=group, ordered="key", lease_s=lease / 1000, **options)(handler.apply)
             run_sink(client, database, handler, listener)
 

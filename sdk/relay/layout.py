@@ -6,7 +6,7 @@ import re
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from tallymq._db.steps import Rows, Statement, is_readable, text
+from tallymq._db.steps import Rows, Statement, text
 from tallymq.exceptions import ConfigurationError
 from tallymq.relay.catalog import Column, columns_of, quoted
 from tallymq.relay.identity import Epoch, Numbering
@@ -134,7 +134,8 @@ def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, TableLay
     serial = next((each for each in (identity, *columns) if each.is_serial and not each.is_reused), None)
     is_dated = "created_at" in mapped and mapped["created_at"].type != "date"
     condition = yield from _condition(dialect, table)
-    flags = [] if table.where else (yield from _sent_flags(dialect, table, mapped, columns))
+    if not table.where:
+        _refuse_sent_flags(table, mapped, columns)
     database = text((yield Statement(_DATABASE_NAME[dialect])).rows[0][0])
     return TableLayout(
         dialect,
@@ -156,7 +157,7 @@ def layout_of(dialect: str, table: Table) -> Generator[Statement, Rows, TableLay
         allows_row_security=table.allows_row_security,
         has_exact_clock=is_dated and mapped["created_at"].is_exact_clock,
         reuses_ids=identity.is_reused and "order" not in mapped,
-        warnings=[*flags, *_warnings(dialect, table, mapped, has_serial=serial is not None, is_dated=is_dated)],
+        warnings=list(_warnings(dialect, table, mapped, has_serial=serial is not None, is_dated=is_dated)),
     )
 
 
@@ -201,24 +202,15 @@ def _condition(dialect: str, table: Table) -> Generator[Statement, Rows, str]:
     return "1 = 1"
 
 
-def _sent_flags(
-    dialect: str, table: Table, mapped: Mapping[str, Column], columns: Sequence[Column]
-) -> Generator[Statement, Rows, list[str]]:
-    """Raise ConfigurationError if a column seems to mark rows as sent.
-
-    If the table was last relayed without `--where`, its rows were already taken regardless of that column. Then only
-    return a warning.
-    """
-    took_any = Statement("SELECT 1 FROM tallymq_intake WHERE source_table = ? AND token > 0", [table.name])
+def _refuse_sent_flags(table: Table, mapped: Mapping[str, Column], columns: Sequence[Column]) -> None:
+    """Raise ConfigurationError if a column seems to mark rows as sent."""
     for each in columns:
         is_flag = _SENT_FLAG.fullmatch(each.name.lower().replace("_", "")) and not (each.is_time and each.is_required)
         if is_flag and each not in mapped.values():
-            problem = f"{table.name}.{each.name} seems to mark rows as sent. They would be sent again and deleted."
-            hint = f"Select the unsent rows, as with --where '{each.name} IS NULL', or all rows with --where true."
-            if (yield from is_readable(dialect, "tallymq_intake")) and (yield took_any).rows:
-                return [f"{problem} {hint}"]
-            raise ConfigurationError(problem, hint=hint)
-    return []
+            raise ConfigurationError(
+                f"{table.name}.{each.name} seems to mark rows as sent. They would be sent again and deleted.",
+                hint=f"Select the unsent rows, as with --where '{each.name} IS NULL', or all rows with --where true.",
+            )
 
 
 def _warnings(
@@ -233,11 +225,6 @@ def _warnings(
         )
     if dialect == "sqlite":
         return
-    if not has_serial and "key" in mapped and "order" not in mapped:
-        yield (
-            f"The application sets {name}. If it takes ids in blocks, a key's messages lose their order. "
-            f"{_ADD_SERIAL[dialect].format(quoted(dialect, table.name))}, or add order=COLUMN to --columns"
-        )
     if not ((has_serial and is_dated) if identity.is_integer else (has_serial or is_dated)):
         yield (
             f"If a failover of the database brings rows of {table.name} back, inboxes will take them for new ones. "
@@ -314,7 +301,8 @@ def _order(dialect: str, table: Table, mapped: Mapping[str, Column], columns: Se
             f"The sequence of {table.name}.{chosen.name} hands out blocks, so a key's messages may lose their order.",
             hint=f"{remedy}, or add order={chosen.name} to --columns if it does grow with time.",
         )
-    if not serials and not identity.is_integer:
+    # An application that sets integer ids may take them in blocks, as JPA does, and the catalog does not show that.
+    if not serials and ("key" in mapped or not identity.is_integer):
         raise ConfigurationError(
             f"No column of {table.name} tells the order of its rows, so a key's messages would be sent in any order.",
             hint=f"{remedy}, or add order=COLUMN to --columns. order={identity.name} suits ids that grow with time, "

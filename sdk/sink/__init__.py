@@ -8,6 +8,6 @@ Where a value has two meanings, `readings` chooses by the options and by the set
 A sink is a batch handler of an ordinary consumer. Applying each message once and in key order is the job of the inbox.
 
 `running` assembles the program. `column_types` describes a type, and `places` finds where a parameter stands in its
-statement. `risks` warns of settings under which earlier releases stored something else, and `refusals` explains a
-failed statement. `identity` names the sink to the broker, and `metrics` counts its messages.
+statement. `refusals` explains a failed statement. `identity` names the sink to the broker, and `metrics` counts its
+messages.
 """

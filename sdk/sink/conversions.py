@@ -10,7 +10,7 @@ from decimal import Decimal
 
 import msgspec
 
-from tallymq.sink import numbers, readings
+from tallymq.sink import numbers
 from tallymq.sink.column_types import ColumnType, Unfit
 from tallymq.sink.readings import Reader
 
@@ -56,7 +56,7 @@ def is_flag_a_digit(value: bool, column: ColumnType, reader: Reader) -> bool:
     if dialect == "postgresql" or column.kind not in ("text", "binary", "text or json"):
         return False
     is_too_short = dialect == "mysql" and any(size < len(as_text(value)) for size in column.sizes)
-    return is_too_short or reader.prefers_old(readings.FLAG)
+    return is_too_short or reader.follows_database
 
 
 def holds_container(value: object) -> bool:
@@ -75,9 +75,9 @@ def _is_json(text: str) -> bool:
 def _json(value: object, column: ColumnType, reader: Reader) -> object:
     dialect = reader.session.dialect
     # SQLite takes any value for a column that is declared as JSON.
-    if isinstance(value, str) and (dialect == "sqlite" or _is_json(value)) and reader.prefers_old(readings.DOCUMENT):
+    if isinstance(value, str) and (dialect == "sqlite" or _is_json(value)) and reader.follows_database:
         return value
-    if dialect == "sqlite" and isinstance(value, bool) and reader.prefers_old(readings.FLAG):
+    if dialect == "sqlite" and isinstance(value, bool) and reader.follows_database:
         return value
     if dialect == "sqlite" and (isinstance(value, Decimal) or type(value) is int):
         # SQLite gives a column that is declared as JSON numeric affinity.
@@ -101,7 +101,8 @@ def check_mysql_json(document: object) -> None:
 def _text_or_json(value: object, _column: ColumnType, reader: Reader) -> object:
     """Bind a string as it is. If the column is JSON, its constraint refuses a string that holds no document."""
     if isinstance(value, str) and _is_json(value):
-        reader.warn_once("a view or the user's rights hide whether the type is JSON. If so, a string of JSON is parsed")
+        problem = "is a string of JSON, and a view or the user's rights hide whether the type is JSON"
+        reader.require_database(problem, "a JSON column parses it")
     return as_text(value)
 
 
@@ -112,10 +113,10 @@ def _boolean(value: object, column: ColumnType, reader: Reader) -> object:
     except Unfit:
         if dialect != "sqlite":
             raise
-        reader.warn_once("a value is not a boolean, and is stored as it is")
+        reader.require_database("is not a boolean", "it is stored as it is")
         return numbers.sqlite_number(value, column) if isinstance(value, (int, Decimal)) else as_text(value)
     is_word = isinstance(value, str) and value.strip().isalpha()
-    return value if dialect == "sqlite" and is_word and reader.prefers_old(readings.FLAG_WORD) else number
+    return value if dialect == "sqlite" and is_word and reader.follows_database else number
 
 
 def _truth_value(value: object, dialect: str) -> object:
@@ -202,7 +203,7 @@ def _label(value: object, column: ColumnType, reader: Reader) -> object:
     if _NUMERAL.fullmatch(text) and text.rstrip() not in labels:
         if any(map(_NUMERAL.fullmatch, labels)) or (column.kind == "enum" and Decimal(text) == 0):
             raise Unfit("is not one of the labels")
-        reader.warn_once("a number is no label, and is taken as a position or a bit mask")
+        reader.require_database("is a number, and none of the labels", "it is a position or a bit mask")
         return numbers.whole(text.strip())
     return text
 
@@ -210,8 +211,9 @@ def _label(value: object, column: ColumnType, reader: Reader) -> object:
 def _year(value: object, _column: ColumnType, reader: Reader) -> object:
     year = numbers.whole(value.strip() if isinstance(value, str) else value)
     if 0 <= year < 100:
-        reader.warn_once("a year has fewer than four digits, so the database chooses the century")
-        # To MySQL, "00" is 2000, and 0 is the zero year.
+        # To MySQL, "00" is 2000, while 0 and "0000" are the zero year.
+        if value not in (0, "0000"):
+            reader.require_database("is a year without its century", "the database chooses one")
         return value
     if not 1901 <= year <= 2155:
         raise Unfit("is not a year from 1901 to 2155")

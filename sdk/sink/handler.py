@@ -14,7 +14,7 @@ import xxhash
 from tallymq._consume.group_commit import SERIAL_S
 from tallymq._consume.inbox_outage import NotReady
 from tallymq._db import errors
-from tallymq.exceptions import ConfigurationError
+from tallymq.exceptions import ConfigurationError, Unavailable
 from tallymq.sink.catalogs import ALTERED
 from tallymq.sink.drivers import Driver, is_bad_data
 from tallymq.sink.readings import Reader, ValueOptions
@@ -25,7 +25,6 @@ from tallymq.sink.refusals import (
     lacks_other_row,
     refusal_reason,
 )
-from tallymq.sink.risks import risks
 from tallymq.sink.session import ClockChange, NeedsUtc, Session
 from tallymq.sink.targets import Plan, Target
 from tallymq.sink.templates import Template
@@ -74,7 +73,7 @@ class Sink:
         self.work = target.work
         self._expected_rows = expected_rows
         self._options = options or ValueOptions()
-        self._logged: set[tuple[str, object]] = set()
+        self._logged: set[tuple[str, str]] = set()
         self._retries = retries
         self._lock = xxhash.xxh64_intdigest(f"tallymq sink {group}".encode()) >> 1
         self._serial_until = 0.0
@@ -91,21 +90,19 @@ class Sink:
             return errors.first_line(error)
         return ""
 
-    def review(self) -> list[str]:
-        """Return the risks to log at the start. Raises ConfigurationError if an option names an unused field."""
+    def check_options(self) -> None:
+        """Raise ConfigurationError if an option names an unused field. Raises Unavailable."""
         try:
             with closing(self._driver.source.open_own()) as db:
                 self._driver.begin_check(db)
                 plan = self._target.plan(db)
-                found = list(risks(plan.parameters, self._options, Session(self._driver.dialect, db)))
         except Exception as error:  # noqa: BLE001 - each driver has its own errors
-            return [f"The server's settings could not be checked: {cause_without_values(error)}"]
+            raise Unavailable(f"The columns' types cannot be read: {cause_without_values(error)}") from None
         for option, keys in (("--time-unit", set(self._options.units) - {""}), ("--base64", self._options.base64)):
             if unused := sorted(key for key in keys if not plan.reads(key)):
                 used = ", ".join(sorted({each.field.name for each in plan.parameters}))
                 hint = f"Repeat the option for each field. The sink uses {used or 'none'}."
                 raise ConfigurationError(f"{option}: the sink uses no field {unused[0]!r}.", hint=hint)
-        return found
 
     def apply(self, messages: list[Message], db: Any) -> None:
         """Run the statements of the messages, in order. If it raises, the consumer splits the batch."""
@@ -141,7 +138,7 @@ class Sink:
             session.set_zone(str(self._options.zone))
         reader = Reader(self._options, session, self._logged)
         try:
-            counts = self._run_either_reading(plan, messages, reader, db)
+            counts = self._execute([step for each in messages for step in _steps(plan, each, reader)], db)
         except _Refused as refused:
             self._confirm(plan, db)
             if self._retries:
@@ -150,24 +147,6 @@ class Sink:
             raise Reject(f"{refused}{advice if lacks_other_row(refused.error) else ''}") from None
         self._confirm(plan, db)
         return counts
-
-    def _run_either_reading(self, plan: Plan, messages: list[Message], reader: Reader, db: Any) -> set[int]:
-        """If no reading is chosen and the database refuses the portable reading of a single message, try its own."""
-        steps = [step for each in messages for step in _steps(plan, each, reader)]
-        if len(messages) > 1 or self._options.reading or not self._logged:
-            return self._execute(steps, db)
-        fallback = _steps(plan, messages[0], replace(reader, is_fallback=True))
-        if [each.values for each in fallback] == [each.values for each in steps]:
-            return self._execute(steps, db)
-        reader.session.execute("SAVEPOINT sink_reading")
-        try:
-            return self._execute(steps, db)
-        except _Refused as refused:
-            # Another spelling of the same value must not get past a unique key.
-            if errors.is_duplicate(refused.error):
-                raise
-        reader.session.execute("ROLLBACK TO SAVEPOINT sink_reading")
-        return self._execute(fallback, db)
 
     def _execute(self, steps: list[_Step], db: Any) -> set[int]:
         counts: set[int] = set()

@@ -13,6 +13,7 @@ Span = tuple[int, int]
 _DEFAULTS = {"COALESCE", "IFNULL"}
 _WRAPPERS = {"ABS", "CAST", "ROUND", *_DEFAULTS}
 _VERBS = {"INSERT", "REPLACE", "UPDATE", "DELETE"}
+_SEARCHING_VERBS = {"UPDATE", "DELETE", "MERGE"}
 _ENDS = {",", ")", "FROM", "WHERE", "ON", "RETURNING", "ORDER", "LIMIT", "UNION"}
 _MODIFIERS = re.compile(r"(?:(?:OR \w+|(?:LOW|HIGH)_PRIORITY|DELAYED|QUICK|IGNORE|INTO|FROM|ONLY) )*")
 _CAST = re.compile(r"(?:::|AS) (?:NUMERIC|DECIMAL|REAL|FLOAT\d?|(?:BIG)?INT(?:EGER)?|SIGNED)\b(?: \([\d, ]+\))?")
@@ -44,6 +45,24 @@ def beside(words: Sequence[str], span: Span) -> set[str]:
 def has_default(words: Sequence[str], place: int) -> bool:
     """Return whether a token is inside a function that replaces NULL."""
     return any(word in _DEFAULTS and items(words, at + 2)[-1][1] > place for at, word in enumerate(words[:place]))
+
+
+def may_match_nothing(words: Sequence[str]) -> bool:
+    """Return whether a statement looks for rows, and so changes nothing if it finds none.
+
+    The conflict clause of an INSERT does not count: it applies to a row that is there.
+    """
+    # These verbs also follow DO, KEY and FOR, where they begin no statement.
+    if any(word in _SEARCHING_VERBS and (at == 0 or words[at - 1] in "()") for at, word in enumerate(words)):
+        return True
+    depth = 0
+    for word in words:
+        depth += (word == "(") - (word == ")")
+        if depth == 0 and word in ("VALUES", "SET"):
+            return False
+        if word in ("FROM", "WHERE"):
+            return True
+    return False
 
 
 def table(dialect: str, words: Sequence[str]) -> Span:

@@ -1,4 +1,4 @@
-"""Chooses between two meanings of a value by the sink's options, and logs where the user has not chosen."""
+"""Chooses between two meanings of a value by the sink's options, and refuses to guess."""
 
 from __future__ import annotations
 
@@ -7,40 +7,11 @@ import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import tzinfo
-from typing import NamedTuple
 
+from tallymq.sink.column_types import Unfit
 from tallymq.sink.session import Session
 
 log = logging.getLogger("tallymq.sink")
-
-CHOOSE = "Pass --reading 0.3 or --reading 0.4 to choose. They are also named database (0.3) and portable (0.4)"
-READING_OF_RELEASE = {"0.3": "database", "0.4": "portable"}
-"""`--reading` also accepts the number of the release that introduced a reading."""
-
-
-class Ambiguity(NamedTuple):
-    """A kind of value that releases 0.3.0 and 0.4.0 store differently. `{zone}` is the server's zone."""
-
-    value: str
-    new: str
-    old: str
-    is_about_zones: bool = False
-
-    def described(self, session: Session) -> str:
-        """Return both readings. The log never has the value itself."""
-        return f"{self.value} is {self.new}, as in 0.4.0; in 0.3.0 it was {self.old}".format(zone=session.zone_name)
-
-
-LOCAL_TIME = Ambiguity("a time without an offset", "read in UTC", "read in the server's zone, {zone}", True)
-HIDDEN_TIME = LOCAL_TIME._replace(new="read in UTC, in which its statements and their defaults then run")
-DROPPED_OFFSET = Ambiguity("a time with an offset", "converted to UTC", "stored as written, without the offset", True)
-CONVERTED_OFFSET = DROPPED_OFFSET._replace(old="converted to the server's zone, {zone}")
-CONVERTED_DAY = CONVERTED_OFFSET._replace(new="stored as the day that is written")
-INTERVAL_SIGN = Ambiguity("an interval's leading minus", "applied to the first part", "applied to all parts")
-DAYS_SIGN = Ambiguity("the minus of an interval such as -1 2:00", "applied to all parts", "applied to the days")
-DOCUMENT = Ambiguity("a string", "stored as a JSON string", "taken as the text of a JSON document")
-FLAG = Ambiguity("a boolean", "stored as true or false", "stored as 1 or 0")
-FLAG_WORD = Ambiguity("a word such as yes or false", "stored as 1 or 0", "stored as written")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +24,10 @@ class ValueOptions:
     """What a number for a time counts, by `Field.key`. The empty key is for all other fields."""
     base64: frozenset[str] = frozenset()
     """The keys of the fields that hold base64."""
-    reading: str | None = None
-    """What decides an Ambiguity: "database" for the server's rules and settings, "portable" for the sink's own."""
+    reading: str = "portable"
+    """What decides between two meanings: "database" for the server's rules, "portable" for the sink's own."""
+    assumes_utc: bool = False
+    """Whether the user has said that a time without an offset is in UTC, even on a server in another zone."""
 
 
 @dataclass(slots=True)
@@ -63,10 +36,8 @@ class Reader:
 
     options: ValueOptions
     session: Session
-    logged: set[tuple[str, object]] = dataclasses.field(default_factory=set)
+    logged: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     """The subjects and remarks that the sink has logged. The statements and the tables' columns bound its size."""
-    is_fallback: bool = False
-    """Whether the database has refused the portable reading of the message's documents and flags."""
     key: str = ""
     subject: str = ""
     _unambiguous: Reader | None = dataclasses.field(default=None, init=False)
@@ -82,7 +53,7 @@ class Reader:
     def unambiguous(self) -> Reader:
         """Return a reader for a value that has only the portable reading."""
         if self._unambiguous is None:
-            self._unambiguous = replace(self, options=replace(self.options, reading="portable"))
+            self._unambiguous = replace(self, options=replace(self.options, reading="portable", assumes_utc=True))
         return self._unambiguous
 
     @property
@@ -90,22 +61,35 @@ class Reader:
         """What the field's number counts. With any unit, a number for a date counts days."""
         return self.options.units.get(self.key) or self.options.units.get("")
 
-    def prefers_old(self, ambiguity: Ambiguity) -> bool:
-        """Return whether a value of this kind gets the database's reading."""
-        if ambiguity.is_about_zones and self.options.zone:
-            return False
-        if self.options.reading:
-            return self.options.reading == "database"
-        if self._is_first(ambiguity):
-            log.error("%s: %s. %s", self.subject, ambiguity.described(self.session), CHOOSE)
-        return self.is_fallback and not ambiguity.is_about_zones
+    @property
+    def follows_database(self) -> bool:
+        """Whether a value gets the database's reading."""
+        return self.options.reading == "database"
+
+    @property
+    def follows_server_zone(self) -> bool:
+        """Whether the server's rules for zones apply. --time-zone overrides them."""
+        return self.follows_database and not self.options.zone
+
+    def is_in_server_zone(self) -> bool:
+        """Return whether a time without an offset is left to a server outside UTC. Raises Unfit if no option tells."""
+        self.require_known_zone()
+        return self.follows_server_zone and not self.session.is_utc
+
+    def require_known_zone(self) -> None:
+        """Raise Unfit if a time without an offset has two meanings, and no option chooses one."""
+        if not (self.options.zone or self.options.assumes_utc or self.follows_database or self.session.is_utc):
+            raise Unfit(
+                f"has no offset, and may be in UTC or in the server's zone, {self.session.zone_name}. Pass --time-zone"
+            )
+
+    def require_database(self, problem: str, effect: str) -> None:
+        """Raise Unfit for a value whose meaning only the database's own rule would choose, unless the user wants it."""
+        if not self.follows_database:
+            raise Unfit(f"{problem}. With --reading database, {effect}")
 
     def warn_once(self, remark: str) -> None:
         """Log a warning about the field, once."""
-        if self._is_first(remark):
+        if (self.subject, remark) not in self.logged:
+            self.logged.add((self.subject, remark))
             log.warning("%s: %s", self.subject, remark)
-
-    def _is_first(self, remark: object) -> bool:
-        is_first = (self.subject, remark) not in self.logged
-        self.logged.add((self.subject, remark))
-        return is_first

@@ -1,4 +1,4 @@
-"""Reads the settings by which a database session interprets times.
+"""Reads the settings by which a database session interprets values, above all times.
 
 The user's statements, defaults and triggers depend on these settings too. So the sink adapts its values to the session.
 """
@@ -65,6 +65,11 @@ class Session:
         """Whether PostgreSQL applies an interval's leading sign to all its parts."""
         return bool(self.execute("SHOW intervalstyle") == "sql_standard")
 
+    @functools.cached_property
+    def keeps_id_zero(self) -> bool:
+        """Whether MySQL stores a 0 in an AUTO_INCREMENT column, instead of the next id."""
+        return "NO_AUTO_VALUE_ON_ZERO" in text(self.execute("SELECT @@sql_mode"))
+
     def execute(self, sql: str, *values: object) -> Any:
         """Run a statement, and return its first value if it has a result."""
         with contextlib.closing(self._db.cursor()) as cursor:
@@ -118,6 +123,10 @@ class Session:
                 return str(self.execute("SELECT to_json(%s::timestamptz)", value))
         except DataError:
             raise Unfit("is not a date or a time") from None
+
+    def is_same_instant(self, value: str, other: str) -> bool:
+        """Return whether PostgreSQL, in its own zone, reads two times that it can parse as the same instant."""
+        return self.is_utc or bool(self.execute("SELECT %s::timestamptz = %s::timestamptz", value, other))
 
     @functools.cached_property
     def in_utc(self) -> Session:

@@ -15,6 +15,7 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.sink.column_types import Columns, ColumnType
 from tallymq.sink.drivers import Driver
 from tallymq.sink.fields import Field, document_of, key_of
+from tallymq.sink.places import may_match_nothing
 from tallymq.sink.readings import Reader
 from tallymq.sink.templates import Template, parse
 from tallymq.sink.values import Parameter
@@ -83,6 +84,15 @@ class Statements:
         self._plan_for = functools.lru_cache(1)(self._new_plan)
         changes = ", ".join(f"{each.words[0]} {each.table.lower()}".strip() for each in self._templates)
         self.work = f"{changes}, statements {digest_of(repr([each.normal_form for each in self._templates]))}"
+
+    def require_no_search(self) -> None:
+        """For a sink that expects no row count, raise ConfigurationError if a statement may match no row."""
+        for template in self._templates:
+            if may_match_nothing(template.words):
+                raise ConfigurationError(
+                    f"If the {template.words[0]} statement matched no row, its message would count as applied.",
+                    hint="Pass --expect-rows 1 to make that a dead letter, or --expect-rows any if it is meant.",
+                )
 
     def check(self, db: Any) -> None:
         """Have the database compile the statements, and read the types of their parameters."""

@@ -130,6 +130,7 @@ def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnT
                 parameter,
                 place=f"{table}.{found[-1].column.lower()}" if found[-1].column else "",
                 null_marker=None if marker is None else tokens[marker].text,
+                is_inserted=words[0] in ("INSERT", "REPLACE"),
                 is_cast=destinations.has_cast(place),
                 zone_use=zone_use,
                 selects_zone=zone_use is not None and (found[-1].type or UNKNOWN).kind != "text",

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
+from itertools import takewhile
 
 from tallymq.proto import timestamps
 from tallymq.proto.timestamps import CLOCK, FLAGS, ZONE, Timestamp, clock_seconds, in_zone, zone_of
-from tallymq.sink import readings
 from tallymq.sink.column_types import MOMENTS, Unfit, ZoneUse
 from tallymq.sink.conversions import as_text
 from tallymq.sink.readings import Reader
@@ -32,8 +32,7 @@ _COUNT = re.compile(r"-?\d{1,25}(?:\.\d{1,18})?", re.ASCII)
 _COMPACT = re.compile(r"([1-9]\d{3}(?:0[1-9]|1[0-2])[0-3]\d)(\d{6})?", re.ASCII)
 _DIGITS_OF_MOMENT = re.compile(r"(?:19|20)\d\d(?:[01]\d[0-3]\d{7}\.\d+|\.?[0-3]\d\d)", re.ASCII)
 """A compact time with a fraction, or a year and its day."""
-_SHORT_YEAR = re.compile(r"\d\d[-/.]\d\d?[-/.]\d\d?(?!\d)", re.ASCII)
-_COMPACT_SHORT_YEAR = re.compile(r"\d\d(?:0[1-9]|1[0-2])[0-3]\d(?:[0-2]\d[0-5]\d[0-5]\d)?", re.ASCII)
+_CLOCK_AND_OFFSET = re.compile(r"\d+:[\d:.]+ *(?:[A-Z]*[-+][\d:]+)?", re.ASCII)
 _DIGITS_OF_CLOCK = re.compile(r"(?:[01]\d|2[0-4])[0-5]\d(?P<seconds>[0-5]\d(?:\.\d+)?)?", re.ASCII)
 _SHARED_ABBREVIATIONS = {"CST": ("America/", "US/", "Canada/", "CST"), "IST": ("Asia/Jerusalem", "Israel")}
 """The zones in which these mean what PostgreSQL takes them for, and not China's or India's time."""
@@ -41,6 +40,8 @@ _NO_UNIT = "is a number, and no --time-unit says what it counts"
 _PLAUSIBLE_YEARS = range(1900, 2200)
 _NEAR_EPOCH = timedelta(days=60)
 """Any time of this century lands so near to 1970 if its unit is taken a thousand times too small."""
+_THIS_CENTURY_S = (946_684_800, 4_102_444_800)
+"""The Unix times of the years 2000 and 2100."""
 
 
 class _UnknownForm(Unfit):
@@ -54,19 +55,19 @@ def time_text(value: object, kind: str, reader: Reader, zone_use: ZoneUse | None
     text = as_text(value).strip()
     try:
         return _converted(text, kind, reader, zone_use)
-    except _UnknownForm:
-        if _takes_short_year(text, kind, reader):
-            reader.warn_once(
-                "a date has no year of four digits, so its first two are the year. --reading 0.4 refuses it"
-            )
-            return text
+    except _UnknownForm as error:
         if not _is_left_to_server(text, kind, reader):
             raise
-    reader.warn_once("a date or a time is not in ISO 8601, so the server reads it by its own settings")
-    zone = reader.options.zone or (UTC if reader.options.reading == "portable" else None)
-    if zone and reader.session.dialect == "postgresql" and kind in ("timestamp", "instant"):
-        return _converted(reader.session.parsed(text, str(zone)), kind, reader, zone_use)
-    return text
+        if not _has_one_reading(text, kind, reader):
+            reader.require_database(str(error), "the server reads it by its own settings")
+    session = reader.session
+    if reader.follows_server_zone or session.dialect != "postgresql" or kind not in ("timestamp", "instant"):
+        return text
+    parsed = session.parsed(text, str(reader.options.zone or UTC))
+    if kind == "instant" and not session.is_same_instant(text, parsed):
+        # The text has no zone of its own.
+        reader.require_known_zone()
+    return _converted(parsed, kind, reader, zone_use)
 
 
 def _converted(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None) -> str:
@@ -83,40 +84,51 @@ def _converted(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None) -
         raise _UnknownForm(f"is no date of the calendar from the year 1 to 9999{advice}") from None
 
 
-def _takes_short_year(text: str, kind: str, reader: Reader) -> bool:
-    """Return whether a sink without options for times has a date that the server reads as YY-MM-DD."""
-    dialect = reader.session.dialect
-    if kind not in MOMENTS or reader.options.reading or reader.options.zone or reader.unit:
-        return False
-    return bool(_COMPACT_SHORT_YEAR.fullmatch(text) or (dialect == "mysql" and _SHORT_YEAR.match(text)))
-
-
 def _is_left_to_server(text: str, kind: str, reader: Reader) -> bool:
-    """Return whether the server can be trusted with a form that the sink does not know."""
-    session = reader.session
-    is_trusted = reader.options.reading == "database"
-    if session.dialect == "sqlite":
+    """Return whether the server may make sense of a form that the sink does not know."""
+    if reader.session.dialect == "sqlite":
         return False
+    if not _COUNT.fullmatch(text):
+        return True
+    if reader.unit:
+        return False
+    # Six or twelve digits may begin with a short year. Of a Unix time, the server would make nonsense.
+    return kind not in MOMENTS or bool(_DIGITS_OF_MOMENT.fullmatch(text)) or len(text) in (6, 12)
+
+
+def _has_one_reading(text: str, kind: str, reader: Reader) -> bool:
+    """Return whether the server reads such a form as its sender meant it, or else refuses it."""
+    session = reader.session
+    if session.dialect == "mysql" and kind == "instant":
+        # The sink could not correct the zone in which the server reads it.
+        return text.startswith("0000") or (session.is_utc and not reader.options.zone and _begins_with_year(text))
     if _COUNT.fullmatch(text):
-        if reader.unit:
-            return False
         if kind in MOMENTS:
-            # Six or twelve digits may begin with a short year. Of a Unix time, the server would make nonsense.
-            return bool(_DIGITS_OF_MOMENT.fullmatch(text)) or (is_trusted and len(text) in (6, 12))
+            return bool(_DIGITS_OF_MOMENT.fullmatch(text))
         # MySQL takes four digits for minutes and seconds.
         clock = _DIGITS_OF_CLOCK.fullmatch(text)
-        return is_trusted or text == "0" or bool(clock and (clock["seconds"] or session.dialect == "postgresql"))
-    if is_trusted:
-        return True
-    converts_zones = reader.options.zone or reader.options.reading
+        return text == "0" or bool(clock and (clock["seconds"] or session.dialect == "postgresql"))
     if session.dialect == "mysql":
-        if kind == "instant" and converts_zones:
-            return text.startswith("0000")
-        # MySQL has no date style, and would take the 05 of 05/01/27 for the year.
-        return bool(re.match(r"\d{4}" if kind in MOMENTS else r"-?\d+[ :]\d", text))
-    ignores_zone = kind == "date" or (kind in ("timestamp", "time") and not converts_zones)
-    words = [] if ignores_zone else re.findall("[A-Z]+", text.upper())
+        return _begins_with_year(text) if kind in MOMENTS else bool(re.match(r"-?\d+[ :]\d", text))
+    if kind in MOMENTS and _depends_on_date_style(text):
+        return False
+    words = [] if kind == "date" else re.findall("[A-Z]+", text.upper())
     return all(session.zone_name.startswith(zones) for name, zones in _SHARED_ABBREVIATIONS.items() if name in words)
+
+
+def _begins_with_year(text: str) -> bool:
+    """MySQL has no date style, and would take the 05 of 05/01/27 for the year."""
+    return bool(re.match(r"\d{4}(?:\D|\d{4}(?:\d{6})?(?!\d))", text))
+
+
+def _depends_on_date_style(text: str) -> bool:
+    """Return whether a date lacks a full year, or has a day and a month that could be swapped, as 05.01.2027 has."""
+    numbers = re.findall(r"\d+", _CLOCK_AND_OFFSET.sub(" ", text))
+    before_year = [int(each) for each in takewhile(lambda each: len(each) <= 2, numbers)]
+    if len(before_year) == len(numbers):
+        # A word such as "epoch" has no numbers.
+        return bool(numbers)
+    return len(set(before_year)) > 1 and max(before_year) <= 12
 
 
 def sqlite_time(value: object, kind: str, reader: Reader) -> str | None:
@@ -145,14 +157,14 @@ def _moment_text(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None)
 def _text_for_use(moment: Timestamp, kind: str, reader: Reader, zone_use: ZoneUse | None) -> str:
     dialect = reader.session.dialect
     if zone_use is ZoneUse.HIDDEN and not (moment.time.tzinfo or reader.options.zone or reader.session.is_utc):
-        if not reader.prefers_old(readings.HIDDEN_TIME):
+        if not reader.is_in_server_zone():
             reader.session.check_utc()
         return moment.text()
     if zone_use in (ZoneUse.DROPPED, ZoneUse.CAST_AWAY, ZoneUse.COMPUTED):
         return _text_through_instant(moment, reader, zone_use)
     if zone_use is ZoneUse.ADDED and moment.time.tzinfo:
         is_foreign = moment.text() != moment.text(reader.session.zone_at(moment.time))
-        if is_foreign and reader.prefers_old(readings.DROPPED_OFFSET):
+        if is_foreign and reader.follows_server_zone:
             return moment.text()
     if kind == "instant" or zone_use is ZoneUse.ADDED:
         return _instant_text(moment, reader, takes_offset=dialect == "postgresql" and kind == "instant")
@@ -161,7 +173,7 @@ def _text_for_use(moment: Timestamp, kind: str, reader: Reader, zone_use: ZoneUs
 
 def _instant_text(moment: Timestamp, reader: Reader, *, takes_offset: bool) -> str:
     time = moment.time
-    if time.tzinfo is None and not _is_in_server_zone(reader):
+    if time.tzinfo is None and not reader.is_in_server_zone():
         time = in_zone(time, reader.options.zone or UTC)
     if time.tzinfo and takes_offset:
         return Timestamp(time, moment.fraction).text(UTC) + "+00:00"
@@ -172,19 +184,13 @@ def _local_text(moment: Timestamp, kind: str, reader: Reader) -> str:
     """Return the text for a date, a time of day or a timestamp, none of which has a zone."""
     session = reader.session
     part = {"date": slice(10), "time": slice(11, None)}.get(kind, slice(None))
+    if moment.time.tzinfo and reader.follows_server_zone:
+        if session.dialect == "postgresql":
+            return moment.text()[part]
+        if session.converts_offsets:
+            return moment.text(session.zone_at(moment.time))[part]
     # Without --time-zone, a sender's midnight stays on its day.
-    text = moment.text(reader.options.zone or (None if kind == "date" else UTC))[part]
-    if moment.time.tzinfo is None or reader.options.zone or reader.options.reading == "portable":
-        return text
-    if session.dialect == "postgresql":
-        old = moment.text()[part]
-        ambiguity = readings.DROPPED_OFFSET
-    elif session.converts_offsets:
-        old = moment.text(session.zone_at(moment.time))[part]
-        ambiguity = readings.CONVERTED_DAY if kind == "date" else readings.CONVERTED_OFFSET
-    else:
-        return text
-    return old if old != text and reader.prefers_old(ambiguity) else text
+    return moment.text(reader.options.zone or (None if kind == "date" else UTC))[part]
 
 
 def _text_through_instant(moment: Timestamp, reader: Reader, zone_use: ZoneUse) -> str:
@@ -192,7 +198,7 @@ def _text_through_instant(moment: Timestamp, reader: Reader, zone_use: ZoneUse) 
     time = moment.time
     if time.tzinfo:
         if zone_use is ZoneUse.DROPPED:
-            is_exact = not reader.session.is_utc and reader.prefers_old(readings.CONVERTED_OFFSET)
+            is_exact = not reader.session.is_utc and reader.follows_server_zone
         else:
             is_exact = zone_use is ZoneUse.COMPUTED or not reader.options.zone
         if is_exact:
@@ -221,8 +227,18 @@ def _counted_moment(count: str, kind: str, reader: Reader) -> Timestamp:
     is_near_epoch = kind != "date" and Decimal(count) != 0 and abs(moment.time - _EPOCH) < _NEAR_EPOCH
     if is_near_epoch or moment.time.year not in _PLAUSIBLE_YEARS:
         when = "near 1970-01-01" if is_near_epoch else "before 1900 or after 2199"
+        if kind != "date" and reader.key not in reader.options.units and _is_recent_in_some_unit(count):
+            raise Unfit(
+                f"would be a time {when} in {reader.unit}, and of this century in another unit. "
+                f"Pass --time-unit {reader.key}=UNIT"
+            )
         reader.warn_once(f"a number became an implausible time, {when}. {_unit_advice(kind, reader)}")
     return moment
+
+
+def _is_recent_in_some_unit(count: str) -> bool:
+    first_s, end_s = _THIS_CENTURY_S
+    return any(first_s <= Decimal(count).scaleb(-digits) < end_s for digits in UNIT_DIGITS.values())
 
 
 def _moment(text: str, kind: str, reader: Reader) -> Timestamp:
@@ -252,11 +268,11 @@ def _clock_text(text: str, kind: str, reader: Reader) -> str:
     else:
         return _clock_of_moment(text, kind, reader)
     if kind == "timetz":
-        if not offset and _is_in_server_zone(reader):
+        if not offset and reader.is_in_server_zone():
             return _clock(seconds)
         return _clock(seconds) + _EPOCH.replace(tzinfo=timezone(_fixed(offset or zone))).isoformat()[19:]
     if offset and (shift := int((_fixed(zone) - _fixed(offset)).total_seconds())):
-        if reader.session.dialect == "postgresql" and reader.prefers_old(readings.DROPPED_OFFSET):
+        if reader.session.dialect == "postgresql" and reader.follows_server_zone:
             return _clock(seconds)
         seconds = (seconds + shift + 2 * 86_400) % 86_400
     return _clock(seconds)
@@ -268,15 +284,10 @@ def _clock_of_moment(text: str, kind: str, reader: Reader) -> str:
         raise Unfit("has no time of day")
     if kind == "time":
         return _local_text(moment, kind, reader)
-    if not moment.time.tzinfo and _is_in_server_zone(reader):
+    if not moment.time.tzinfo and reader.is_in_server_zone():
         return moment.text()
     time = moment.time if moment.time.tzinfo else in_zone(moment.time, reader.options.zone or UTC)
     return moment.text()[11:] + time.isoformat()[19:]
-
-
-def _is_in_server_zone(reader: Reader) -> bool:
-    """Return whether a time without an offset is left to a server outside UTC."""
-    return not reader.session.is_utc and reader.prefers_old(readings.LOCAL_TIME)
 
 
 def _interval_text(text: str, reader: Reader) -> str:
@@ -289,9 +300,9 @@ def _interval_text(text: str, reader: Reader) -> str:
         return text
     first_only = re.sub(r"(?<=[a-zA-Z,]) *(?=\d)|(?<=\d) +(?=\d)", " +", text)
     if re.match(r"-\d+ \d+:", text):
-        is_old = not reader.session.has_standard_intervals and reader.prefers_old(readings.DAYS_SIGN)
-        return text if is_old else text.replace(" ", " -", 1)
-    if first_only == text or not reader.session.has_standard_intervals or reader.prefers_old(readings.INTERVAL_SIGN):
+        is_as_written = not reader.session.has_standard_intervals and reader.follows_database
+        return text if is_as_written else text.replace(" ", " -", 1)
+    if first_only == text or not reader.session.has_standard_intervals or reader.follows_database:
         return text
     return first_only
 

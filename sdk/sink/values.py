@@ -51,6 +51,8 @@ class Parameter:
     null_marker: str | None = None
     """The constant that NULLIF compares it with, as the statement writes it."""
     is_cast: bool = False
+    is_inserted: bool = True
+    """Whether its statement is an INSERT or a REPLACE."""
     zone_use: ZoneUse | None = None
     selects_zone: bool = False
     """Whether it makes PostgreSQL run the batch in --time-zone."""
@@ -78,7 +80,7 @@ class Parameter:
             reason = self.described(str(error))
         if not self.is_conditional or self.is_operand:
             raise Reject(reason)
-        if reader.options.reading == "database" and reader.key not in reader.options.base64:
+        if reader.follows_database and reader.key not in reader.options.base64:
             with contextlib.suppress(Unfit):
                 return self._plain(value)
         return Unusable(reason)
@@ -165,8 +167,9 @@ class Parameter:
             must_be_whole = self.dialect == "postgresql" or (self.dialect == "mysql" and self.column)
             if must_be_whole or Decimal(numbers.in_full(value)) == int(value):
                 value = Decimal(numbers.whole(value))
-        if place.is_auto_increment and self.column and not self.is_operand and value == 0:
-            reader.warn_once("an INSERT replaces 0 by AUTO_INCREMENT, unless the SQL mode has NO_AUTO_VALUE_ON_ZERO")
+        is_new_id = place.is_auto_increment and self.column and self.is_inserted and not self.is_operand
+        if is_new_id and value == 0 and not reader.session.keeps_id_zero:
+            reader.require_database("is 0, which AUTO_INCREMENT would not keep", "the row gets the next id")
         if place.kind == "text" and isinstance(value, Decimal):
             return numbers.in_full(value)
         if self.dialect == "sqlite" and self.column and place.kind in NUMBERS and not self.is_operand:

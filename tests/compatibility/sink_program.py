@@ -1,10 +1,10 @@
 """Applies values with the sink of the release that Python imports, and prints what was stored.
 
-Usage: sink_program.py URL TRIALS_FILE [READING]. It uses internals, because a command for each value would take hours.
+Usage: sink_program.py URL TRIALS_FILE READING. It uses internals, because a command for each value would take hours.
 """
 
 import json
-import logging.handlers
+import logging
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from tallymq import Reject
 from tallymq.sink.drivers import driver_of
 from tallymq.sink.handler import NotApplied, Sink
+from tallymq.sink.readings import ValueOptions
 from tallymq.sink.targets import Statements, Table
 
 
@@ -25,7 +26,7 @@ def shown(dialect, column_type):
 
 
 def outcomes(driver, db, options, column_type, expression, values):
-    """Yield the stored text of each value, or None if it is refused, and whether the sink logged an error."""
+    """Yield the stored text of each value, or None and the reason of its refusal."""
     cursor = db.cursor()
     cursor.execute("DROP TABLE IF EXISTS t")
     cursor.execute(f"CREATE TABLE t (c {column_type})")
@@ -34,30 +35,22 @@ def outcomes(driver, db, options, column_type, expression, values):
     problem = Sink(driver, target, "g").problem()
     assert not problem, problem
     for value in values:
-        log = logging.handlers.BufferingHandler(100)
-        logging.getLogger("tallymq").handlers = [log]
         cursor.execute("BEGIN")
         try:
-            Sink(driver, target, "g", **options).apply([SimpleNamespace(body=f'{{"c": {value}}}'.encode())], db)
-        except (Reject, NotApplied):
-            stored = None
+            Sink(driver, target, "g", options=options).apply([SimpleNamespace(body=f'{{"c": {value}}}'.encode())], db)
+        except (Reject, NotApplied) as error:
+            outcome = {"stored": None, "reason": str(error)}
         else:
-            # 0.4.0 changes these settings until the transaction ends.
-            if driver.dialect == "postgresql":
-                cursor.execute("RESET timezone; RESET intervalstyle")
             cursor.execute(f"SELECT {shown(driver.dialect, column_type)} FROM t")
-            stored = str(cursor.fetchall()[0][0])
+            outcome = {"stored": str(cursor.fetchall()[0][0])}
         db.rollback()
-        yield stored, any(each.levelno == logging.ERROR for each in log.buffer)
+        yield outcome
 
 
-def main(url, trials_file, *reading):
-    options = {}
-    if reading:
-        from tallymq.sink.readings import ValueOptions
-
-        options["options"] = ValueOptions(reading=reading[0])
-    driver = driver_of(url, *reading)
+def main(url, trials_file, reading):
+    logging.disable()
+    options = ValueOptions(reading=reading)
+    driver = driver_of(url, reading)
     trials = json.loads(Path(trials_file).read_text("utf-8"))
     with closing(driver.source.open()) as db:
         print(json.dumps([each for trial in trials for each in outcomes(driver, db, options, *trial)]))

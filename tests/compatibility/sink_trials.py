@@ -54,7 +54,7 @@ VALUES = {
         (["date", "datetime"], ["", "datetime(:c)"], MOMENTS),
     ],
 }
-# Here the statement itself says what a value means, so the result must be the database's own, as it was in 0.3.0.
+# Here the statement itself says what a value means, so the result must be the database's own.
 OWN_SQL = {
     "postgresql": [
         (["date", "text"], [":c::timestamptz::date", "CAST(CAST(:c AS timestamptz) AS date)"], ISO),

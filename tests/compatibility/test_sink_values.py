@@ -1,13 +1,11 @@
-"""What a released sink stored rightly is still stored, on servers in and outside UTC."""
+"""What the last release's sink stored is still stored, or refused by name, on servers in and outside UTC."""
 
 import json
-import re
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
-from tests.compatibility.releases import VERSION_0_3, VERSION_0_4, export, run_python, soak_unless
+from tests.compatibility.releases import VERSION_0_10, export, run_python, soak_unless
 from tests.compatibility.sink_trials import OWN_SQL, VALUES, trials
 from tests.support.sdk.sink import MARKS
 
@@ -28,31 +26,12 @@ SERVERS = {
     "sqlite": {"new-york": []},
 }
 SERVERS["mysql"] = SERVERS["mariadb"]
-MISREAD = {
-    "a count was taken for the digits of a time": r"(?!sqlite)\w+; (date.*|timestamp.*); ; (1798641215|20817|0)",
-    "a count was taken for seconds": r"mysql; time; ; 45",
-    "the offset got the opposite sign": r'postgresql; timestamptz; ; ".* GMT\+8"',
-    "a local time was moved out of a skipped hour": r'postgresql; timestamp; COALESCE.*; "2031-03-09 02:30:00"',
-    "no amount became 0": r'postgresql; money; ; ""',
-    "a fraction was rounded": r"mysql; (int|boolean|enum|set|bit|year).*; 2\.5",
-    "a boolean became a number": r"mysql; (json|set|year).*; (true|false)",
-    "a label was taken for a position": r"mysql; enum\('2','1'\); .*",
-    "the invalid label was stored": r'mysql; enum.*; "0"',
-    "text lost its leading characters": r'sqlite; (money|datetime); ; "(007| 1)"',
-    "a word reached a column of numbers": r'sqlite; int; IIF.*; "[a-zA-Z]+"',
-    "a character's code was stored": r'mysql; bit\(8\); ; ".?"',
-}
-"""What 0.3.0 stored wrongly, as patterns of "dialect; column type; expression; value". Only 0.4.0 binds us there."""
-
-
-class Outcome(NamedTuple):
-    stored: str | None
-    is_reported: bool
+OPTIONS = ("--reading database", "--time-zone")
 
 
 @pytest.fixture(scope="module")
-def releases(tmp_path_factory):
-    return [export(commit, tmp_path_factory.mktemp(commit)) for commit in (VERSION_0_3, VERSION_0_4)]
+def released(tmp_path_factory):
+    return export(VERSION_0_10, tmp_path_factory.mktemp(VERSION_0_10))
 
 
 def servers():
@@ -67,23 +46,13 @@ def names_of(dialect, grids):
     return [f"{dialect}; {column}; {sql}; {value}" for column, sql, values in trials(grids) for value in values]
 
 
-def fault(name, old, new, default, as_old):
-    """Return the rule that the current sink breaks, by the outcomes of 0.3.0, of 0.4.0 and of its two readings."""
-    if as_old.is_reported:
-        return "an error is logged despite the choice"
-    if old.stored is None or any(re.fullmatch(each, name) for each in MISREAD.values()):
-        return "differs from 0.4.0" if default.stored != new.stored else ""
-    if as_old.stored != old.stored:
-        return "--reading 0.3 differs from 0.3.0"
-    if new.stored is None:
-        return "is not stored again" if default.stored != old.stored else ""
-    if default.stored != new.stored:
-        return "differs from 0.4.0"
-    return "the releases differ in silence" if old.stored != new.stored and not default.is_reported else ""
+def is_kept(old, new):
+    """Return whether a value that the release stored is stored alike, or refused with the option that decides it."""
+    return old["stored"] in (None, new["stored"]) or any(option in new.get("reason", "") for option in OPTIONS)
 
 
 @pytest.mark.parametrize(("product", "server"), servers())
-def test_a_sink_stores_what_the_releases_stored(sink_databases, releases, product, server, tmp_path):
+def test_a_sink_stores_what_the_last_release_stored(sink_databases, released, product, server, tmp_path):
     db = sink_databases(product)
     command = "SET GLOBAL" if db.dialect == "mysql" else "ALTER DATABASE postgres SET"
     db.do(*(f"{command} {each}" for each in SERVERS[product][server]))
@@ -92,17 +61,19 @@ def test_a_sink_stores_what_the_releases_stored(sink_databases, releases, produc
     path = tmp_path / "trials.json"
     path.write_text(json.dumps(trials(grids)))
 
-    def run(code, *reading):
-        return [Outcome(*each) for each in json.loads(run_python(code, PROGRAM, db.url, path, *reading))]
+    def run(code, reading):
+        return json.loads(run_python(code, PROGRAM, db.url, path, reading))
 
     own_names = set(names_of(db.dialect, own_sql))
-    results = zip(names_of(db.dialect, grids), *map(run, releases), run({}), run({}, "database"), strict=True)
+    runs = [run(code, reading) for reading in ("portable", "database") for code in (released, {})]
     wrong = []
-    for name, old, new, default, as_old in results:
-        if name in own_names:
-            found = "" if old.stored == default.stored == as_old.stored else "changes the meaning of the statement"
-        else:
-            found = fault(name, old, new, default, as_old)
-        if found:
-            wrong.append(f"{name} {found}: {[each.stored for each in (old, new, default, as_old)]}")
+    for name, old, default, old_database, database in zip(names_of(db.dialect, grids), *runs, strict=True):
+        if not is_kept(old, default):
+            wrong.append(f"{name} differs from the portable reading: {old}, {default}")
+        if old["stored"] is None and default["stored"] not in (None, database["stored"]):
+            wrong.append(f"{name} has a third reading: {default}")
+        if database["stored"] != old_database["stored"]:
+            wrong.append(f"{name} differs from the database's reading: {old_database}, {database}")
+        if name in own_names and not is_kept(database, default):
+            wrong.append(f"{name} changes the meaning of the statement: {database}, {default}")
     assert not wrong, "\n".join(wrong)

@@ -16,7 +16,9 @@ RECORD = "UPDATE account SET id = concat_ws(' ', {})".format(
 REFUSING = """
     CREATE FUNCTION public.set_config(name text, value text, is_local boolean) RETURNS text LANGUAGE plpgsql AS $$
     BEGIN
-        IF name LIKE '{refused}%' THEN RAISE insufficient_privilege USING MESSAGE = 'permission denied: ' || name; END IF;
+        IF name LIKE '{refused}%' THEN
+            RAISE insufficient_privilege USING MESSAGE = 'permission denied: ' || name;
+        END IF;
         RETURN pg_catalog.set_config(name, value, is_local);
     END $$;
     ALTER ROLE bank SET search_path = public, pg_catalog

@@ -76,12 +76,13 @@ def test_a_table_that_marks_sent_rows_needs_a_condition_and_keeps_them(db: Db) -
         db.read(OUTBOX)
 
 
-def test_a_table_that_was_drained_without_a_condition_only_gets_a_warning(db: Db) -> None:
+def test_a_table_that_was_drained_without_a_condition_must_say_so_too(db: Db) -> None:
     db.do("CREATE TABLE outbox (id INTEGER PRIMARY KEY, body, status)", "INSERT INTO outbox VALUES (1, 'x', 'paid')")
     db.do("INSERT INTO tallymq_intake VALUES ('outbox', 'relay-1', 17)")
-    db.take(OUTBOX)
+    with pytest.raises(ConfigurationError, match="--where true"):
+        db.read(OUTBOX)
+    db.take(table_of("outbox", topic="t", where="true"))
     assert db.bodies() == [b"x"]
-    assert "outbox.status seems to mark" in db.run(layout_of(db.dialect, OUTBOX)).warnings[0]
 
 
 @pytest.mark.parametrize(("seq", "distinct"), [("INTEGER PRIMARY KEY AUTOINCREMENT", 2), ("TEXT", 3)])
@@ -122,10 +123,13 @@ def test_ids_in_blocks_are_refused_and_the_advice_needs_no_grant(db: Db, sequenc
 
 
 @pytest.mark.parametrize("db", DIALECTS[1:], indirect=True)
-def test_ids_that_the_application_sets_get_warnings(db: Db) -> None:
+def test_ids_that_the_application_sets_order_a_key_only_if_the_user_says_so(db: Db) -> None:
     db.do("CREATE TABLE outbox (id BIGINT PRIMARY KEY, message_key TEXT, body TEXT)")
-    order, failover = db.run(layout_of(db.dialect, OUTBOX)).warnings
-    assert ("in blocks" in order, "failover" in failover) == (True, True)
+    with pytest.raises(ConfigurationError, match="order=id suits ids that grow"):
+        db.read(OUTBOX)
+    for columns in ("order=id", "key="):
+        (warning,) = db.run(layout_of(db.dialect, table_of("outbox", columns, "t"))).warnings
+        assert "failover" in warning
     assert not db.run(layout_of(db.dialect, table_of())).warnings
 
 

@@ -1,11 +1,10 @@
-"""A sink leaves the user's SQL its meaning, and logs where a value has two."""
+"""A sink leaves the user's SQL its meaning, and refuses a value that has two."""
 
 from datetime import date
 
 import pytest
 
 from tallymq import Reject
-from tallymq.sink.running import log_risks
 from tests.support.sdk.sink import on, running
 
 pytestmark = pytest.mark.sample(1, rest="long")
@@ -25,32 +24,25 @@ def test_a_cast_leaves_defaults_in_the_zone_of_the_server(db, options, day):
     with running(db, "INSERT INTO t VALUES (:c::timestamptz::date)", **options) as sink:
         # The server's zone skips the first time.
         sink.apply('{"c": "2031-03-09 02:30"}', '{"c": "2031-07-01T22:00:00-04:00"}')
-        assert ["--time-zone UTC" in each for each in sink.sink.review()] == ([] if options else [True])
     rows = db.ask("SELECT c, abs(extract(epoch FROM made - localtimestamp)) < 1800 FROM t ORDER BY c")
     assert rows == [(date(2031, 3, 9), True), (date(2031, 7, day), True)]
 
 
 @on("postgresql")
 @pytest.mark.parametrize(
-    ("value", "reading", "zone", "used_zone", "levels"),
+    ("value", "reading", "zone", "used_zone"),
     [
-        (":c::timestamptz::date", None, None, "America/New_York", ["ERROR"]),
-        (":c::timestamptz::date", "portable", None, "America/New_York", ["WARNING"]),
-        (":c::timestamptz::date", "portable", "UTC", "UTC", []),
-        (":c::timestamptz::date", "database", None, "America/New_York", []),
-        (":c", "portable", None, "America/New_York", []),
+        (":c::timestamptz::date", None, None, "America/New_York"),
+        (":c::timestamptz::date", None, "UTC", "UTC"),
+        (":c::timestamptz::date", "database", None, "America/New_York"),
+        (":c", None, None, "America/New_York"),
     ],
 )
-def test_the_zone_of_now_is_reported_unless_the_chosen_release_used_it(
-    db, value, reading, zone, used_zone, levels, caplog
-):
+def test_defaults_keep_the_zone_of_the_server_unless_the_user_names_one(db, value, reading, zone, used_zone):
     db.do("CREATE TABLE t (c date, zone text DEFAULT current_setting('timezone'))")
     with running(db, f"INSERT INTO t VALUES ({value})", reading=reading, zone=zone) as sink:
-        log_risks(sink.sink, reading)
         sink.apply('{"c": "2031-07-01T12:00Z"}')
     assert db.ask("SELECT zone FROM t") == [(used_zone,)]
-    assert [each.levelname for each in caplog.records] == levels
-    assert all("--time-zone UTC" in each for each in caplog.messages)
 
 
 @on("postgresql")
@@ -58,13 +50,11 @@ def test_a_statement_that_converts_a_time_runs_in_the_zone_that_the_user_names(d
     db.do("CREATE TABLE t (c text, zone text DEFAULT current_setting('timezone'))")
     with running(db, "INSERT INTO t VALUES (to_char(:c::timestamptz, 'HH24'))", zone="Asia/Tokyo") as sink:
         sink.apply('{"c": "2031-07-01T00:00Z"}', '{"c": "2031-07-01 09:00"}')
-        (risk,) = sink.sink.review()
-    assert "--reading 0.3" in risk
     assert db.ask("SELECT c, zone FROM t") == [("09", "Asia/Tokyo")] * 2
 
 
 @on("postgresql")
-@pytest.mark.parametrize(("reading", "utc_hour"), [(None, 1), ("database", 5)])
+@pytest.mark.parametrize(("reading", "utc_hour"), [("portable", 1), ("database", 5)])
 @pytest.mark.parametrize(
     "sql",
     [
@@ -78,6 +68,8 @@ def test_a_local_time_that_cannot_be_followed_keeps_its_clock(db, sql, reading, 
         "CREATE TABLE t (clock timestamp, instant timestamptz)",
         "CREATE OR REPLACE PROCEDURE book(c timestamptz) LANGUAGE sql AS 'INSERT INTO t VALUES (c, c)'",
     )
+    with running(db, sql) as sink, pytest.raises(Reject, match="--time-zone"):
+        sink.apply('{"c": "2031-07-01 01:00"}')
     with running(db, sql, reading=reading) as sink:
         sink.apply('{"c": "2031-07-01 01:00"}', '{"c": "2031-07-02T12:00Z"}')
     hours = "SELECT extract(hour FROM clock), extract(hour FROM instant AT TIME ZONE 'UTC') FROM t ORDER BY clock"
@@ -87,7 +79,8 @@ def test_a_local_time_that_cannot_be_followed_keeps_its_clock(db, sql, reading, 
 @on("postgresql")
 def test_a_merge_that_only_stores_and_compares_a_time_keeps_the_zone_of_the_server(db):
     db.do("CREATE TABLE t (c timestamptz, zone text DEFAULT current_setting('timezone'))")
-    with running(db, "MERGE INTO t USING (SELECT 1) s ON c = :c WHEN NOT MATCHED THEN INSERT VALUES (:c)") as sink:
+    merge = "MERGE INTO t USING (SELECT 1) s ON c = :c WHEN NOT MATCHED THEN INSERT VALUES (:c)"
+    with running(db, merge, reading="portable") as sink:
         sink.apply('{"c": "2031-07-01 01:00"}')
     assert db.ask("SELECT zone FROM t WHERE c = '2031-07-01 01:00Z'") == [("America/New_York",)]
 
@@ -114,56 +107,62 @@ def test_functions_keep_daylight_saving_time_beside_a_timestamp(db):
 
 @on("postgresql", "mariadb", "mysql")
 @pytest.mark.parametrize(
-    ("options", "hour"), [({}, 16), ({"reading": "database"}, 20), ({"reading": "portable"}, 16), ({"zone": "UTC"}, 16)]
+    ("options", "hour"), [({"reading": "database"}, 20), ({"reading": "portable"}, 16), ({"zone": "UTC"}, 16)]
 )
-def test_a_local_time_is_reported_until_the_user_chooses(db, options, hour, caplog):
+def test_a_local_time_is_refused_until_the_user_chooses(db, options, hour):
     db.do(f"CREATE TABLE t (c {'timestamptz' if db.dialect == 'postgresql' else 'TIMESTAMP NULL'})")
+    with running(db) as sink, pytest.raises(Reject, match=r"^field c has no offset.* Pass --time-zone"):
+        sink.apply('{"c": "2031-07-01 20:00"}')
     with running(db, **options) as sink:
-        risks = [each for each in sink.sink.review() if "t.c" in each]
         sink.apply('{"c": "2031-07-01 20:00"}')
     assert db.ask("SELECT EXTRACT(HOUR FROM c) FROM t") == [(hour,)]
-    lines = risks + caplog.messages
-    assert len(lines) == (0 if options else 2)
-    assert all(part in line for line in lines for part in ("t.c", "in UTC", "server's zone", "--reading 0.3"))
 
 
 @on("sqlite")
-def test_each_column_is_reported_once_and_without_its_value(db, caplog):
-    db.do("CREATE TABLE t (a JSON, b JSON, c TEXT)")
+def test_the_default_reading_is_portable_and_logs_nothing(db, caplog):
+    db.do("CREATE TABLE t (a JSON, c TEXT)")
     with running(db) as sink:
-        for _ in range(2):
-            sink.apply('{"a": "[7654]", "b": "[7654]", "c": true}')
-    assert [(each.levelname, each.message[:10]) for each in caplog.records] == [
-        ("ERROR", f"Column t.{name}") for name in "abc"
-    ]
-    assert "7654" not in caplog.text
-
-
-@on()
-def test_the_older_reading_is_tried_if_a_constraint_refuses_the_newer(db):
-    if db.dialect == "postgresql":
-        db.do("CREATE TABLE t (c jsonb CHECK (c = '1'), u jsonb UNIQUE)")
-        value = '"1"'
-    else:
-        db.do("CREATE TABLE t (c CHAR(5) CHECK (c = '1'), u CHAR(5) UNIQUE)")
-        value = "true"
-    with running(db) as sink:
-        sink.apply(f'{{"c": {value}}}')
-        sink.apply(f'{{"u": {value}}}')
-        with pytest.raises(Reject):
-            sink.apply(f'{{"u": {value}}}')
-    with running(db, reading="portable") as sink, pytest.raises(Reject):
-        sink.apply(f'{{"c": {value}}}')
-    assert db.count("t") == 2
+        sink.apply('{"a": "[7]", "c": true}')
+    assert db.ask("SELECT a, c FROM t") == [('"[7]"', "true")]
+    assert caplog.messages == []
 
 
 @on("sqlite")
-@pytest.mark.parametrize(("count", "warnings"), [(1931040101, 1), (1931040101000, 0), (19310401010000, 1), (0, 0)])
-def test_an_implausible_time_is_stored_with_one_warning(db, count, warnings, caplog):
+def test_no_other_reading_is_tried_after_a_refusal(db):
+    db.do("CREATE TABLE t (c CHAR(5) CHECK (c = '1'))")
+    with running(db) as sink, pytest.raises(Reject, match="CHECK"):
+        sink.apply('{"c": true}')
+
+
+@on("mariadb", "mysql")
+def test_an_id_of_zero_is_refused_only_where_it_would_be_replaced(db):
+    db.do("CREATE TABLE t (c INT AUTO_INCREMENT PRIMARY KEY)")
+    with running(db) as sink, pytest.raises(Reject, match=r"AUTO_INCREMENT.*--reading database"):
+        sink.apply('{"c": 0}')
+    with running(db, reading="database") as sink:
+        sink.apply('{"c": 0}')
+    assert db.ask("SELECT c FROM t") == [(1,)]
+    with running(db, "UPDATE t SET c = :c") as sink:
+        sink.apply('{"c": 0}')
+    assert db.ask("SELECT c FROM t") == [(0,)]
+
+
+@on("sqlite")
+@pytest.mark.parametrize(
+    ("count", "options", "warnings"),
+    [
+        (1931040101, {"own_unit": "ms"}, 1),
+        (253402300799000, {"unit": "ms"}, 1),
+        (1931040101000, {"unit": "ms"}, 0),
+        (0, {"unit": "ms"}, 0),
+    ],
+)
+def test_an_implausible_time_whose_unit_is_certain_is_stored_with_one_warning(db, count, options, warnings, caplog):
     db.do("CREATE TABLE t (c DATETIME)")
-    with running(db, unit="ms") as sink:
+    with running(db, **options) as sink:
         sink.apply(*[f'{{"c": {count}}}'] * 2)
-    assert (db.count("t"), caplog.text.count("implausible")) == (2, warnings)
+    assert db.count("t") == 2
+    assert caplog.text.count("implausible") == warnings
 
 
 @on()

@@ -103,12 +103,12 @@ def test_a_time_is_followed_through_expressions_and_comparisons(db, caplog, has_
     db.do(f"CREATE TABLE t (n INT PRIMARY KEY, c {types[has_zone]})")
     cast = "CAST(:c AS DATETIME) + INTERVAL 0 DAY" if db.dialect == "mysql" else ":c::timestamptz + interval '0'"
     for value in (":c", "COALESCE(:c?, NOW())", "CASE WHEN :n > 0 THEN :c ELSE NOW() END", cast):
-        with running(db, upsert(db, value)) as sink:
+        with running(db, upsert(db, value), reading="portable") as sink:
             # The statement's own cast to an instant ends in the server's zone.
             hour = "08" if "::" in value and not has_zone else "12"
             assert outcome(db, sink, "", NOON)[:19] == f"2031-07-01 {hour}:00:00", value
             assert outcome(db, sink, "", '"2031-03-09 02:30:00"')[:19] == "2031-03-09 02:30:00", value
-    with running(db) as sink:
+    with running(db, reading="portable") as sink:
         sink.apply('{"n": 1, "c": "2031-07-01 11:59:59"}', '{"n": 2, "c": "2031-07-01 12:00:01"}')
     with running(db, "DELETE FROM t WHERE t.c < :c") as sink:
         sink.apply(f'{{"c": {NOON}}}')
@@ -184,11 +184,13 @@ def test_the_defaults_of_a_table_keep_the_zone_of_the_server(db):
 
 
 @on("mariadb")
-def test_a_string_of_json_is_reported_if_a_view_hides_the_type(db, caplog):
+def test_a_string_of_json_needs_a_reading_if_a_view_hides_the_type(db):
     db.do("CREATE TABLE t (n INT, c JSON)", "CREATE OR REPLACE VIEW v AS SELECT * FROM t")
     with running(db, table="v", columns="n,c") as sink:
-        assert [outcome(db, sink, "", each) for each in ("true", '"7"')] == ["true", "7"]
-    assert "hide whether the type is JSON" in caplog.text
+        assert outcome(db, sink, "", "true") == "true"
+        assert "hide whether the type is JSON. With --reading database" in outcome(db, sink, "", '"7"')
+    with running(db, table="v", columns="n,c", reading="database") as sink:
+        assert outcome(db, sink, "", '"7"') == "7"
 
 
 def alteration(db, column_type):

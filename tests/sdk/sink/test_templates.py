@@ -8,6 +8,7 @@ import pytest
 from tallymq import ConfigurationError, Reject
 from tallymq.sink.column_types import type_named
 from tallymq.sink.fields import document_of
+from tallymq.sink.places import may_match_nothing
 from tallymq.sink.readings import Reader, ValueOptions
 from tallymq.sink.session import Session
 from tallymq.sink.templates import parse
@@ -106,3 +107,25 @@ def test_an_unusable_body_is_rejected(dialect):
     for body in [b"", b"\xff", b"[]", b"[" * 100_000, *(b'{"a": %s}' % each for each in numbers)]:
         with pytest.raises(Reject):
             values("x + :a", body, dialect)
+
+
+@pytest.mark.parametrize(
+    ("sql", "is_refused"),
+    [
+        ("UPDATE t SET c = :c WHERE n = :n", True),
+        ("DELETE FROM t WHERE n = :n", True),
+        ("MERGE INTO t USING s ON t.n = s.n WHEN MATCHED THEN DELETE", True),
+        ("WITH v AS (VALUES (:c)) UPDATE t SET c = 1", True),
+        ("WITH gone AS (DELETE FROM t RETURNING n) INSERT INTO log VALUES (:n)", True),
+        ("INSERT INTO t SELECT id, :c FROM account WHERE name = :name", True),
+        ("INSERT INTO t (SELECT :n WHERE :c > 0)", True),
+        ("SELECT credit(id, :c) FROM account WHERE name = :name", True),
+        ("INSERT INTO t VALUES ((SELECT id FROM account WHERE name = :name), 'UPDATE')", False),
+        ("INSERT INTO t VALUES (:n, :c) ON CONFLICT (n) DO UPDATE SET c = :c WHERE t.c < :c", False),
+        ("INSERT INTO t SELECT :n, :c ON CONFLICT (n) DO NOTHING", False),
+        ("SELECT credit(:n, :c)", False),
+        ("CALL credit(:n, :c)", False),
+    ],
+)
+def test_a_statement_that_may_match_no_row_is_recognized(sql, is_refused):
+    assert may_match_nothing(parse("postgresql", sql).words) == is_refused

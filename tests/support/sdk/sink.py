@@ -92,10 +92,13 @@ class Running:
 
 
 @contextlib.contextmanager
-def running(db, *sql, table="t", columns="", zone=None, unit=None, base64="", reading=None):
+def running(db, *sql, table="t", columns="", zone=None, unit=None, own_unit=None, base64="", reading=None):
     driver = driver_of(db.url, reading)
     target = Statements(driver, sql) if sql else Table(driver, table, columns)
-    options = ValueOptions(zone and zone_named(zone), {"": unit}, frozenset(base64.split()), reading)
+    units = {"": unit} | ({"c": own_unit} if own_unit else {})
+    options = ValueOptions(
+        zone and zone_named(zone), units, frozenset(base64.split()), reading or "portable", reading == "portable"
+    )
     sink = Sink(driver, target, "g", options=options)
     problem = sink.problem()
     assert not problem, problem
