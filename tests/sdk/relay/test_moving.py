@@ -213,7 +213,7 @@ def test_reserved_words_and_binary_columns_are_read_and_kept(db: Db) -> None:
         f"CREATE TABLE outbox ({columns.replace(chr(34), '`') if db.dialect == 'mysql' else columns})",
         f"INSERT INTO outbox VALUES (1, 't', {blob(db, 'fe')}, {blob(db, 'ff00')}), (2, NULL, NULL, {blob(db, '80')})",
     )
-    db.take(table_of("outbox", "id=select, topic=to, key=key, body=from"))
+    db.take(table_of("outbox", "id=select, order=select, topic=to, key=key, body=from"))
     assert [(each.key, each.body) for _topic, each in db.outbox()] == [(b"\xfe", b"\xff\x00")]
     assert [bytes(body) for (body,) in db.ask("SELECT body_bytes FROM tallymq_rejected")] == [b"\x80"]
 
