@@ -56,14 +56,6 @@ def _problem(database: Database, sink: Sink, identity: SinkIdentity) -> str:
     return ""
 
 
-def log_risks(sink: Sink, reading: str | None) -> None:
-    """Log where releases store different things. Raises ConfigurationError if an option names an unused field."""
-    # A sink with a chosen reading may be right as it is, and must not set off alerts.
-    level = logging.WARNING if reading else logging.ERROR
-    for risk in sink.review():
-        log.log(level, "%s", risk)
-
-
 def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.socket | None) -> None:
     """Consume until SIGTERM or Ctrl-C, and then close the client, whose only consumer is the sink.
 

@@ -25,6 +25,7 @@ VERSION_0_6 = "4e560561"
 VERSION_0_7 = "0a045c3a"
 VERSION_0_8 = "24147729"
 VERSION_0_9 = "52bcb4f6"
+VERSION_0_10 = "01a328a0"
 
 
 def recordings(pattern: str) -> list[Path]:

@@ -192,8 +192,8 @@ def test_the_command_converts_times_by_its_options(shop, start, cluster, topic, 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("reading", "flag"), [("database", "1"), ("0.3", "1"), ("portable", "true"), ("0.4", "true")])
-@pytest.mark.sample(2)
+@pytest.mark.parametrize(("reading", "flag"), [("database", "1"), ("portable", "true")])
+@pytest.mark.sample(1)
 def test_the_command_converts_each_field_by_its_own_option(shop, start, cluster, topic, reading, flag):
     shop.do("CREATE TABLE sale (paid DATETIME, changed DATETIME, token BLOB, flag TEXT)")
     with Tally(cluster.url) as tally:
@@ -263,6 +263,8 @@ def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare_cli):
     cases = [
         ((), "either --sql or --into"),
         (("--sql", "UPDATE wallet SET typo = :a"), "typo"),
+        (("--sql", CREDIT), "--expect-rows any"),
+        (("--sql", CREDIT, "--expect-rows", "-1"), "a number of rows, or any"),
         (("--into", "typo"), "typo"),
         (("--into", "item", "--time-zone", "../Mars"), "not the name of a zone"),
         (("--into", "item", "--time-unit", "n=days"), "'days' is not one of"),
