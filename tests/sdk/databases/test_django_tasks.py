@@ -435,3 +435,19 @@ def test_an_inbox_task_of_celery_may_commit_and_roll_back(shop: Shop) -> None:
         assert [pay.apply([divisor]).state for divisor in (0, 1)] == ["FAILURE", "SUCCESS"]
         shop.advance(0)
         assert (shop.balance(), app.control.purge()) == (900, 1)
+
+
+@pytest.mark.parametrize("alias", [POSTGRES])
+def test_the_migrations_close_their_tables_to_visitors(shop: Shop) -> None:
+    for app in ("tallymq_tasks", "tallymq"):
+        call_command("migrate", app, "zero", database=shop.alias, verbosity=0)
+    shop.ask("ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC")
+    try:
+        for app in ("tallymq", "tallymq_tasks"):
+            call_command("migrate", app, database=shop.alias, verbosity=0)
+    finally:
+        shop.ask("ALTER DEFAULT PRIVILEGES REVOKE ALL ON TABLES FROM PUBLIC")
+    is_open = "has_table_privilege('public', tablename::text, 'SELECT')"
+    tables = dict(shop.ask(f"SELECT tablename, {is_open} FROM pg_tables WHERE tablename ~ '^tallymq_'"))
+    assert "tallymq_task" in tables
+    assert not any(tables.values())
