@@ -17,7 +17,6 @@ from tallymq._db.guard.undone import early_end, ended_unseen, procedure_after_pu
 from tallymq.databases.schema import DIALECTS
 from tallymq.django.client import is_guarded
 from tallymq.django.undone import Stored
-from tallymq.exceptions import ConfigurationError
 
 
 class Withdrawable:
@@ -89,15 +88,18 @@ class Watcher:
         """Replace the connection's commit(). Django skips the on_commit callbacks that follow an interruption."""
         try:
             if not self._connection.in_atomic_block:
-                require_no_failure(callbacks_of(self._connection))
-        except ConfigurationError:
-            # Django rolls back only after its own errors.
-            self._roll_back()
-            raise
-        try:
+                self._refuse_failed_publish()
             type(self._connection).commit(self._connection)
         finally:
             self._release_claims(self._connection.run_on_commit)
+
+    def _refuse_failed_publish(self) -> None:
+        try:
+            require_no_failure(callbacks_of(self._connection))
+        except BaseException:
+            # Django rolls back only after its own errors. Its return to autocommit would then commit on some databases.
+            self._roll_back()
+            raise
 
     def _release_claims(self, callbacks: list[Any]) -> None:
         # Inside a block, commit() and rollback() do not end the transaction.

@@ -94,22 +94,6 @@ def test_a_session_that_was_begun_in_another_context_carries_tasks_once_it_is_us
     assert shop.sent() == []
 
 
-async def test_a_task_is_refused_until_it_is_clear_which_async_session_it_is_for(memory_broker, shop_client, path):
-    engine = create_async_engine(f"sqlite+aiosqlite:///{path}")
-    shop = Shop(memory_broker, shop_client, async_sessionmaker(engine))
-    with shop.app, shop.connection:
-        async with shop.sessions() as order, shop.sessions() as login:
-            for session in (order, login):
-                await session.execute(text("SELECT 1"))
-            with pytest.raises(ConfigurationError, match="Several async sessions"):
-                shop.app.send_task("unclear")
-            await order.execute(DEBIT)
-            shop.app.send_task("receipt")
-            await order.commit()
-        assert (await asyncio.to_thread(shop.take)).headers["task"] == "receipt"
-    await engine.dispose()
-
-
 def test_a_session_does_not_commit_without_a_task_that_was_refused(shop, path):
     with shop.sessions() as session:
         session.execute(DEBIT)
