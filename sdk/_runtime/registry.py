@@ -20,8 +20,7 @@ from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import signature_of, warn_if_not_decoded
 from tallymq._db.adapter import adapter_of, packages_of, unscoped
-from tallymq._db.guard import current_guards
-from tallymq._db.guard.repeats import queue_or_hold
+from tallymq._db.guard import current_guards, repeats
 from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
@@ -231,12 +230,10 @@ class Registry(ABC):
                 sent = with_request_id(sent, request_id, db)
             if db is None:
                 return sent
-            queue_or_hold(sent, lambda message: self._publish_identified(db, message, timeout_s))
+            repeats.record(sent)
+            if (named := identified(db, sent)) is not None:
+                self._publish_with(db, named, timeout_s)
         return None
-
-    def _publish_identified(self, db: object, message: Outgoing, timeout_s: float | None) -> None:
-        if (named := identified(db, message)) is not None:
-            self._publish_with(db, named, timeout_s)
 
     def _publish_with(self, connection: object, message: Outgoing, timeout_s: float | None) -> None:
         """Queue a message for the commit of a bound session, a block or a handler's transaction."""

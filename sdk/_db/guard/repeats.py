@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
@@ -28,9 +28,3 @@ def record(message: Outgoing) -> None:
     """Record a transaction's message as the program gave it, before it gets an id or a trace context."""
     if (published := _published.get()) is not None:
         published.add(fingerprint("", [(message.topic, messaging_pb2.Record.FromString(message.record))]))
-
-
-def queue_or_hold(message: Outgoing, queue: Callable[[Outgoing], None]) -> None:
-    """Record and queue a message."""
-    record(message)
-    queue(message)

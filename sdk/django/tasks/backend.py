@@ -19,7 +19,7 @@ from tallymq.django.tasks.framework import BaseTaskBackend, Task, TaskResult, Ta
 from tallymq.django.tasks.models import ID_PATTERN, TaskRecord, records, task_at, to_json
 from tallymq.django.tasks.options import Options
 from tallymq.django.tasks.topics import create_on_first_use
-from tallymq.django.transactions import atomic, publish, require_no_other_block
+from tallymq.django.transactions import atomic, publish, publishing, require_no_other_block
 from tallymq.exceptions import ConfigurationError, TallyError
 from tallymq.types import MessageOptions
 
@@ -61,8 +61,16 @@ class TallyBackend(BaseTaskBackend):
         Raises:
             TypeError: An argument is not JSON.
             ValueError: The arguments are too large.
-            TallyError: The message could not be stored, and the task is not enqueued.
+            TallyError: The message could not be stored, and the task is not enqueued. After any error, the open
+                transaction cannot commit, unless the error leaves a nested block around the call.
         """
+        with publishing(connections[alias()]):
+            record = self._store(task, args, kwargs)
+        result = record.result(task)
+        signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def _store(self, task: Task[..., Any], args: object, kwargs: object) -> TaskRecord:
         self.validate_task(task)
         task_at(task.module_path)
         record = TaskRecord(
@@ -82,9 +90,7 @@ class TallyBackend(BaseTaskBackend):
         with atomic():
             record.save(using=alias(), force_insert=True)
             publish(topic, {"id": record.id, "task": record.path}, **_message_options(record))
-        result = record.result(task)
-        signals.task_enqueued.send(type(self), task_result=result)
-        return result
+        return record
 
     def get_result(self, result_id: str) -> TaskResult[Any]:
         """Return a task's current state.

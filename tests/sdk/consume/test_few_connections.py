@@ -49,7 +49,7 @@ def test_a_consumer_gets_the_connection_that_another_one_keeps(tally, is_busy):
     def handle(message, _db):
         handled.add(message.topic)
         if is_busy and message.topic == "first":
-            tally.publish("first", "again")
+            tally.publish("first", "again", immediate=True)
 
     for topic in ("first", "second"):
         tally.consumer(topic, group="g", concurrency=2, retry=Retry(1))(handle)

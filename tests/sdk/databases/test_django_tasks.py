@@ -296,7 +296,7 @@ def test_a_task_that_cannot_be_enqueued_leaves_nothing(shop: Shop) -> None:
     from django_tasks.exceptions import InvalidTaskError
 
     echo = shop.jobs.echo
-    with transaction.atomic():
+    with pytest.raises(ConfigurationError, match="does not commit"), transaction.atomic():  # noqa: PT012
         with pytest.raises(TypeError):
             echo.enqueue(object())
         with pytest.raises(ValueError, match="arguments may take"):
