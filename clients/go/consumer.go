@@ -150,7 +150,7 @@ func (k *consumer) join(ctx context.Context, check *renameCheck) error {
 		_, err := c.broker.topic(ctx, k.topic)
 		return err
 	})
-	// By now the broker answers, so a start during its outage costs no scan of the inbox. The policy comes last, because
+	// By now the broker answers, so a start during its outage costs no query of the inbox. The policy comes last, because
 	// a refused consumer must leave no group behind.
 	if err == nil && check != nil {
 		err = check.run(ctx, k)
@@ -388,9 +388,10 @@ func (k *consumer) attempt(w *work) error {
 	return err
 }
 
-// warnOfCommand warns once if a saga waits for a handler that is no participant.
+// warnOfCommand warns once if a saga waits for a handler without an inbox. Such a handler may keep the barrier by hand,
+// in a database that the client cannot see.
 func (k *consumer) warnOfCommand(m *Delivery) {
-	if !k.options.SagaParticipant && m.isCommand() {
+	if hasInbox := k.gate != nil; !hasInbox && m.isCommand() {
 		k.sagaWarning.Do(func() {
 			k.log.Warn("tallymq: a handler got a saga's command, and the saga waits for a reply; unless the handler " +
 				"replies by itself, set HandlerOptions.SagaParticipant in Store.Handle")

@@ -60,9 +60,9 @@ type database struct {
 
 	// lacksSetStatement is set on MySQL, as opposed to MariaDB.
 	lacksSetStatement atomic.Bool
-	// wantedKeepalives are the settings for handlers' transactions, until refusesKeepalives is set.
-	wantedKeepalives  tables.Keepalives
+	// These are set once PostgreSQL has refused the settings, which handlers' transactions then go without.
 	refusesKeepalives atomic.Bool
+	refusesTCPTimeout atomic.Bool
 	// forbidsSetConfig is set once PostgreSQL has refused that function. Handlers then have no bound and no keepalives.
 	forbidsSetConfig atomic.Bool
 
@@ -79,7 +79,7 @@ func (db *database) own(ctx context.Context, work func(context.Context, tables.C
 	return db.transact(ctx, db.beginOwn, work)
 }
 
-// read is own for a long query, during which other transactions must be able to write.
+// read is own for queries during which other transactions must be able to write.
 func (db *database) read(ctx context.Context, work func(context.Context, tables.Conn) error) error {
 	return db.transact(ctx, db.beginRead, work)
 }
@@ -101,10 +101,15 @@ func (db *database) transact(ctx context.Context, begin beginFunc, work func(con
 
 // keepalives returns the settings for a handler's transaction.
 func (db *database) keepalives() tables.Keepalives {
-	if db.refusesKeepalives.Load() {
+	if db.dialect != tables.PostgreSQL || db.refusesKeepalives.Load() {
 		return ""
 	}
-	return db.wantedKeepalives
+	config := &db.client.config
+	timeout := config.DatabaseTCPTimeout
+	if db.refusesTCPTimeout.Load() {
+		timeout = 0
+	}
+	return tables.NewKeepalives(!config.DisableDatabaseKeepalive, timeout)
 }
 
 // noteRefusal reports whether a transaction has failed because of its settings. Later ones then go without.
@@ -116,7 +121,14 @@ func (db *database) noteRefusal(sent tables.Conn, err error) bool {
 		}
 		return true
 	}
-	if !sent.Keepalives.AreRefusedBy(err) {
+	if sent.Keepalives.AreRefusedBy(err, "tcp_user_timeout") {
+		// The keepalives may still work, so this is no reason for a warning.
+		if !db.refusesTCPTimeout.Swap(true) {
+			db.client.log.Info("tallymq: The database refuses tcp_user_timeout, so handlers run without it", "error", err)
+		}
+		return true
+	}
+	if !sent.Keepalives.AreRefusedBy(err, "tcp_") {
 		return false
 	}
 	if !db.refusesKeepalives.Swap(true) {
@@ -156,6 +168,9 @@ func (db *database) open(ctx context.Context) error {
 	if db.home.Load() != nil {
 		return nil // Another caller has opened it meanwhile.
 	}
+	if err := db.requireKeys(ctx, "tallymq_txn"); err != nil {
+		return explain(err)
+	}
 	if err := db.heartbeat(ctx); err != nil {
 		return explain(err)
 	}
@@ -169,11 +184,29 @@ func (db *database) open(ctx context.Context) error {
 	return nil
 }
 
-// explain adds the remedy to an error that is due to a missing table or right.
+// requireKeys refuses tables that lack their primary keys, in the one dialect whose statements cannot do that.
+func (db *database) requireKeys(ctx context.Context, names ...string) error {
+	if db.dialect != tables.MySQL {
+		return nil
+	}
+	return db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
+		for _, name := range names {
+			if err := conn.RequireKey(ctx, name); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// explain adds the remedy to an error that is due to a missing table, key or right.
 func explain(err error) error {
 	switch {
 	case tables.IsMissingTable(err):
 		return fmt.Errorf("tallymq: a table is missing; call Store.Migrate or run `tallymq migrate`: %w", err)
+	case tables.IsKeyMissing(err):
+		return fmt.Errorf("%w; give each tallymq_ table the primary key that it was created with, and partition it only "+
+			"by a hash of that key's columns: %w", tables.ErrKey, err)
 	case tables.IsForbidden(err):
 		return fmt.Errorf("tallymq: grant SELECT, INSERT, UPDATE and DELETE on the tallymq_ tables: %w", err)
 	}

@@ -30,7 +30,8 @@ var (
 	// ErrTxEnded means that a transaction had failed or ended before its function returned. If it was committed unseen,
 	// as by a stored procedure, the work until then stays committed without its messages.
 	ErrTxEnded = tables.ErrEnded
-	// ErrTxUndone means that a function rolled back a savepoint inside which it had published a message.
+	// ErrTxUndone means that a function rolled back a savepoint inside which it had published a message, or ran a
+	// statement of MySQL that can hide such a rollback.
 	ErrTxUndone = tables.ErrUndone
 	// ErrUnknownTopic means that the topic does not exist.
 	ErrUnknownTopic error = &Error{Name: "UNKNOWN_TOPIC"}

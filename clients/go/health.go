@@ -22,8 +22,8 @@ type Health struct {
 	// out of the probe of a service that answers requests.
 	Ready bool
 	// Problems says what is wrong, and names the broker or the database if that is the cause. The log has the errors.
-	// A background loop that keeps failing, a refusal of checks, messages whose rows another database session holds,
-	// and the signs of a renamed service are problems that affect neither Live nor Ready.
+	// A background loop that keeps failing, a refusal of checks, and messages whose rows another database session holds
+	// are problems that affect neither Live nor Ready.
 	Problems []string
 	// OldestHandler is nil if no handler runs. A slow handler affects neither Live nor Ready.
 	OldestHandler *RunningHandler

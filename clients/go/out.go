@@ -1,6 +1,7 @@
 package tallymq
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,7 +19,8 @@ import (
 )
 
 var (
-	errOutClosed = errors.New("tallymq: Out.Publish was called after its function had returned, so the message is not sent")
+	errOutClosed     = errors.New("tallymq: Out.Publish was called after its function had returned, so the message is not sent")
+	errResultTooLate = errors.New("tallymq: Out.SetSagaResult was called after its handler had returned, so the saga gets no result")
 	// The broker recognizes the first two words.
 	errRepairHeld = errors.New("repair held: its messages may take effect twice. `tallymq reconcile --repair " +
 		"--skip-held` applies it without them, and a redrive by its id or this reason with them")
@@ -40,28 +42,49 @@ type Out struct {
 	counts     map[[2]string]int   // the handler's messages so far, by topic and tag
 	ids        []ID
 	sagaResult string // as JSON
-	err        error
+	rejection  error  // a verdict on the handler's message, which no savepoint undoes
 	isClosed   bool
 }
 
 // Publish adds a message to the transaction. It sends nothing yet. An error also fails the transaction, so a caller
-// may ignore it. Once the transaction's function has returned, Publish logs and returns an error.
+// may ignore it. To go on after an error, roll back to a savepoint that was set before it.
+//
+// Once the transaction's function has returned, Publish logs and returns an error.
 func (o *Out) Publish(message Message) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.client == nil {
-		o.client = &Client{config: Config{Tracer: tracing.Off}, log: slog.Default(), broker: &broker{started: time.UnixMilli(0)}}
-		o.savepoints = &tables.Savepoints{}
-	}
+	o.initialize()
 	if o.isClosed {
 		o.client.log.Error(errOutClosed.Error(), "topic", message.Topic)
 		return errOutClosed
 	}
 	err := o.add(message)
-	if len(o.messages) > o.savepoints.Messages() { // A repair may have skipped the message.
+	if len(o.messages) > o.savepoints.Position().Messages { // A repair may have skipped the message.
 		o.savepoints.NoteMessage()
 	}
 	return err
+}
+
+// initialize makes the zero value usable. The caller holds o.mu.
+func (o *Out) initialize() {
+	if o.client == nil {
+		o.client = &Client{config: Config{Tracer: tracing.Off}, log: slog.Default(), broker: &broker{started: time.UnixMilli(0)}}
+		o.savepoints = &tables.Savepoints{}
+	}
+}
+
+// fail records and returns an error after which the transaction must not commit, unless a savepoint undoes it.
+func (o *Out) fail(err error) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.initialize()
+	return o.savepoints.NoteFailure(err)
+}
+
+// failure returns why the transaction must not commit, or nil. The caller holds o.mu.
+func (o *Out) failure() error {
+	o.initialize()
+	return cmp.Or(o.rejection, o.savepoints.Failure())
 }
 
 // addReply adds a participant's reply. It follows the handler, so no savepoint can undo it.
@@ -75,15 +98,14 @@ func (o *Out) addReply(reply Message) error {
 func (o *Out) add(message Message) error {
 	record, trace, err := o.client.createRecord(o.ctx, &message)
 	if err != nil {
-		o.err = err
-		return err
+		return o.savepoints.NoteFailure(err)
 	}
 	if o.cause != nil && !o.identify(message.Topic, record) && o.cause.repairMs != 0 {
 		// The handler has run before, and no inbox would recognize this second copy.
 		if !o.cause.skipHeld {
-			o.err = Reject(errRepairHeld)
+			o.rejection = Reject(errRepairHeld)
 		}
-		return o.err
+		return o.rejection
 	}
 	o.messages = append(o.messages, encode(&message, record))
 	o.traces = append(o.traces, trace)
@@ -93,13 +115,10 @@ func (o *Out) add(message Message) error {
 // PublishJSON publishes the message that JSON returns. As with Publish, an error also fails the transaction.
 func (o *Out) PublishJSON(topic, key string, value any) error {
 	message, err := JSON(topic, key, value)
-	if err == nil {
-		return o.Publish(message)
+	if err != nil {
+		return o.fail(err)
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.err = err
-	return err
+	return o.Publish(message)
 }
 
 // SetSagaResult sets the result of a saga's action, which later steps and the starter get. It has at most 1 KiB as JSON,
@@ -111,9 +130,12 @@ func (o *Out) SetSagaResult(result any) error {
 	encoded, err := encodeResult(result)
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if o.isClosed {
+		return errResultTooLate
+	}
 	if err != nil {
-		o.err = Reject(err) // Another attempt would give the same result.
-		return o.err
+		o.rejection = Reject(err) // Another attempt would give the same result.
+		return o.rejection
 	}
 	o.sagaResult = encoded
 	return nil
@@ -148,7 +170,7 @@ func (o *Out) Messages() ([]Message, error) {
 		}
 		messages = append(messages, message)
 	}
-	return messages, o.err
+	return messages, o.failure()
 }
 
 // identify gives a handler's message an id that stays the same if the handler runs again, so that the next inbox
@@ -190,5 +212,5 @@ func (o *Out) close() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.isClosed = true
-	return o.err
+	return o.failure()
 }

@@ -35,6 +35,8 @@ var (
 	// The ending keeps a sender from making a participant publish to an ordinary topic.
 	replyTopicPattern = regexp.MustCompile(`^([\w.-]+/)?[\w.-]+\.replies$`)
 
+	errNoParticipant = errors.New("tallymq: a saga's command has reached a handler that is no participant, so the " +
+		"handler was not called; set HandlerOptions.SagaParticipant")
 	errMalformedCommand = errors.New("a header of the saga's command is missing or malformed")
 )
 
@@ -68,6 +70,20 @@ type command struct {
 // isCommand reports whether a saga asks this group to answer the message. A copy on another topic is no command.
 func (m *Delivery) isCommand() bool {
 	return m.Headers[sagaHeaderPrefix+"group"] == m.group && m.Headers[sagaHeaderPrefix+"topic"] == m.Topic
+}
+
+// refuseCommand returns an error for a saga's command that no participant has taken. The saga would get no reply for
+// the handler's work, so no compensation would undo it, and a retry of the saga would repeat it.
+func (m *Delivery) refuseCommand() error {
+	named, hasGroup := m.Headers[sagaHeaderPrefix+"group"]
+	switch {
+	case !hasGroup || m.Headers[sagaHeaderPrefix+"topic"] != m.Topic:
+		return nil
+	case named == m.group:
+		return errNoParticipant
+	}
+	return fmt.Errorf("tallymq: a saga's command names the group %q as its participant, so the handler of the group %q was "+
+		"not called; give the step and the handler the same group, or observe the topic with Client.Consume", named, m.group)
 }
 
 func parseCommand(headers map[string]string) (command, error) {

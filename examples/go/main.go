@@ -41,12 +41,10 @@ func run(ctx context.Context, args []string) error {
 	}
 	defer pool.Close()
 	client, err := tallymq.NewClient(tallymq.Config{
-		Nodes:             []string{cmp.Or(os.Getenv("TALLYMQ_SERVER"), "127.0.0.1:7070")},
-		Service:           "bank",
-		Topics:            map[string]tallymq.TopicOptions{"transfers": {OrderedByKey: true}},
-		RefuseRenamed:     true,
-		ReserveConnection: true,
-		CircuitBreaker:    true,
+		Nodes:          []string{cmp.Or(os.Getenv("TALLYMQ_SERVER"), "127.0.0.1:7070")},
+		Service:        "bank",
+		Topics:         map[string]tallymq.TopicOptions{"transfers": {OrderedByKey: true}},
+		CircuitBreaker: true,
 	})
 	if err != nil {
 		return err

@@ -120,23 +120,3 @@ func TestHandlersOwnLockTimeoutUsesAnAttempt(t *testing.T) {
 		equal(d.T, d.deadLetters(1)[0].Attempts, 3)
 	})
 }
-
-func TestDeferredTriggerKeepsItsLockTimeoutAfterAnAnswerByHand(t *testing.T) {
-	forDrivers(t, []string{"pgx"}, func(d *database) {
-		s := &starter{database: d, store: d.store(1, tallymq.Config{})}
-		d.exec("CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS " +
-			"$$BEGIN INSERT INTO effect VALUES (current_setting('lock_timeout')); RETURN NEW; END$$")
-		d.exec("CREATE CONSTRAINT TRIGGER note AFTER INSERT ON tallymq_barrier INITIALLY DEFERRED " +
-			"FOR EACH ROW EXECUTE FUNCTION note()")
-		step := stepID(time.Now(), 1)
-		s.store.handle(tallymq.HandlerOptions{}, func(_ context.Context, exec execer, _ *tallymq.Delivery, _ *tallymq.Out) error {
-			return exec("INSERT INTO tallymq_barrier (step_id, state) VALUES ('" + step + "', 'done')")
-		})
-		must(d.T, s.store.client.DeclareTopic(d.ctx, d.name+"-undo", tallymq.TopicOptions{Queues: 1}))
-		s.store.handleTopic(d.name+"-undo", tallymq.HandlerOptions{SagaParticipant: true}, apply)
-		d.start(s.store.run)
-		must(d.T, errorOf(s.store.client.Publish(d.ctx, s.command(step, "action", ""))))
-		eventually(d.T, "the commit", func() bool { return len(d.effects()) > 0 })
-		equal(d.T, d.effects(), d.column("SHOW lock_timeout"))
-	})
-}

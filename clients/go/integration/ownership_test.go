@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -112,5 +113,33 @@ func TestEnqueueThroughSharedProxyFollowsEachTransaction(t *testing.T) {
 		}
 		must(d.T, errors.Join(results.waitFor(d.T, 2)...))
 		equal(d.T, d.column("SELECT topic FROM tallymq_outbox"), []string{"kept"})
+	})
+}
+
+func TestFailedEnqueueStopsCommitOnPostgreSQL(t *testing.T) {
+	forDrivers(t, []string{"postgresql"}, func(d *database) {
+		_, s := d.sqlStore(d.direct, tallymq.Config{})
+		tx, err := d.direct.BeginTx(d.ctx, nil)
+		must(d.T, err)
+		must(d.T, errorOf(tx.Exec(insert("debit"))))
+		wantError(d.T, s.Enqueue(d.ctx, tx, tallymq.Message{Topic: "not a name"}), tallymq.ErrInvalidMessage)
+		wantText(d.T, tx.Commit(), "rollback")
+		equal(d.T, d.effects(), nil)
+	})
+}
+
+func TestWorkAfterHandlersEndIsRefused(t *testing.T) {
+	forDrivers(t, allDrivers, func(d *database) {
+		s := d.store(1, tallymq.Config{})
+		var late list[func() []error]
+		s.handle(tallymq.HandlerOptions{}, func(_ context.Context, exec execer, _ *tallymq.Delivery, out *tallymq.Out) error {
+			late.add(func() []error { return []error{exec(insert("late")), out.Publish(d.message("k", "late"))} })
+			return nil
+		})
+		d.start(s.run)
+		d.publish(s.client, "k", "")
+		d.waitUntilDrained()
+		equal(d.T, slices.Contains(late.all()[0](), nil), false)
+		equal(d.T, d.effects(), nil)
 	})
 }

@@ -51,29 +51,6 @@ func TestTimedOutPublishStaysAheadOfItsKey(t *testing.T) {
 	})
 }
 
-func TestPublishInTransactionWarnsOnceForEachLine(t *testing.T) {
-	forDrivers(t, []string{"sqlite"}, func(d *database) {
-		s := d.store(1, tallymq.Config{})
-		message := d.message("k", "")
-		d.publish(s.client, "start", "")
-		for range 2 {
-			must(d.T, s.transact(d.ctx, func(execer, *tallymq.Out) error {
-				must(d.T, errorOf(s.client.Publish(tallymq.Immediate(d.ctx), message)))
-				return errorOf(s.client.Publish(d.ctx, message))
-			}))
-		}
-		equal(d.T, d.countLogs("sends at once"), 1)
-		s.handle(tallymq.HandlerOptions{}, func(ctx context.Context, _ execer, _ *tallymq.Delivery, _ *tallymq.Out) error {
-			result := make(chan error)
-			go func() { result <- errorOf(s.client.PublishOnce(ctx, d.name, message)) }()
-			return <-result
-		})
-		d.start(s.run)
-		d.waitUntilDrained()
-		equal(d.T, d.countLogs("publish_test.go"), 2)
-	})
-}
-
 func TestRequestIDStoresOneMessage(t *testing.T) {
 	w := newWorld(t)
 	client := w.client(tallymq.Config{InjectTrace: func(_ context.Context, headers map[string]string) {

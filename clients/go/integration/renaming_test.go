@@ -18,10 +18,7 @@ import (
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
-const (
-	renameError = "would apply them again"
-	skipWarning = "starts without the check for a renamed service"
-)
+const renameError = "would apply them again"
 
 func (d *database) newName() string { return d.name + "-renamed" }
 
@@ -65,7 +62,7 @@ func (d *database) waitForProblem(s *store, text string) {
 
 func TestRenamedServiceIsRefusedAndLeavesNoGroup(t *testing.T) {
 	forDrivers(t, allDrivers, func(d *database) {
-		s := d.withOldRows(tallymq.Config{RefuseRenamed: true})
+		s := d.withOldRows(tallymq.Config{})
 		collect(s, tallymq.HandlerOptions{Retry: tallymq.RetryPolicy{Attempts: 2}, KeepInbox: time.Hour, SagaParticipant: true})
 
 		err := s.run(d.ctx)
@@ -82,7 +79,7 @@ func TestRenamedServiceIsRefusedAndLeavesNoGroup(t *testing.T) {
 // A readiness probe must not let a deployment go on that is about to be refused, or has been.
 func TestRefusedServiceIsNeverReady(t *testing.T) {
 	forDrivers(t, []string{"sqlite"}, func(d *database) {
-		s := d.withOldRows(tallymq.Config{RefuseRenamed: true})
+		s := d.withOldRows(tallymq.Config{})
 		collect(s, tallymq.HandlerOptions{})
 		for range 10 {
 			returned := make(chan error, 1)
@@ -101,7 +98,7 @@ func TestStoreIsNotReadyWhileOtherHandlersFinishAfterRefusal(t *testing.T) {
 	d.withOldRows(tallymq.Config{})
 	var isHandling atomic.Bool
 	token := failGroupQuestionUntil(&isHandling) // The refusal waits for the other handler.
-	s := d.store(4, tallymq.Config{Service: d.newName(), RefuseRenamed: true, Token: token})
+	s := d.store(4, tallymq.Config{Service: d.newName(), Token: token})
 	collect(s, tallymq.HandlerOptions{})
 	finish := make(chan struct{})
 	s.handle(tallymq.HandlerOptions{Group: d.name + "-audit"}, func(context.Context, execer, *tallymq.Delivery, *tallymq.Out) error {
@@ -122,21 +119,9 @@ func TestStoreIsNotReadyWhileOtherHandlersFinishAfterRefusal(t *testing.T) {
 	equal(t, health.Ready, false)
 }
 
-func TestRenamedServiceRunsAndIsNamedByDefault(t *testing.T) {
-	forDrivers(t, []string{"sqlite"}, func(d *database) {
-		s := d.withOldRows(tallymq.Config{})
-		bodies := collect(s, tallymq.HandlerOptions{})
-		d.start(s.run)
-		bodies.waitFor(d.T, 1)
-		equal(d.T, d.countLogs(renameError), 1)
-		wantText(d.T, s.client.Health().Problems, renameError)
-		eventually(d.T, "readiness", func() bool { return s.client.Health().Ready })
-	})
-}
-
 func TestRenameCheckIgnoresOtherTopicsOwnGroupsAndRowsOfNoGroup(t *testing.T) {
 	forDrivers(t, []string{"sqlite"}, func(d *database) {
-		s := d.withOldRows(tallymq.Config{RefuseRenamed: true})
+		s := d.withOldRows(tallymq.Config{})
 		d.addInboxRow("stranger", "another-topic")
 		d.addInboxRow("", d.name)
 		collect(s, tallymq.HandlerOptions{Group: d.name})
@@ -149,7 +134,7 @@ func TestRenameCheckIgnoresOtherTopicsOwnGroupsAndRowsOfNoGroup(t *testing.T) {
 
 func TestRenameCheckPassesGroupWithRowsOfItsOwn(t *testing.T) {
 	forDrivers(t, []string{"sqlite"}, func(d *database) {
-		s := d.withOldRows(tallymq.Config{RefuseRenamed: true})
+		s := d.withOldRows(tallymq.Config{})
 		d.addInboxRow(d.newName(), d.name)
 		bodies := collect(s, tallymq.HandlerOptions{})
 		d.start(s.run)
@@ -158,7 +143,7 @@ func TestRenameCheckPassesGroupWithRowsOfItsOwn(t *testing.T) {
 	})
 }
 
-func TestRenameCheckIsSkippedWithoutGrant(t *testing.T) {
+func TestRenameCheckNamesMissingGrant(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
 		d.withOldRows(tallymq.Config{})
 		d.exec("CREATE ROLE %s LOGIN", d.name)
@@ -166,17 +151,15 @@ func TestRenameCheckIsSkippedWithoutGrant(t *testing.T) {
 		d.exec("GRANT ALL ON tallymq_txn, tallymq_turn, tallymq_relay, tallymq_pruned TO %s", d.name)
 		d.exec("GRANT INSERT, SELECT (consumer_group, message_id) ON tallymq_inbox TO %s", d.name)
 		d.source = strings.Replace(d.source, "bank@", d.name+"@", 1)
-		s := d.store(1, tallymq.Config{Service: d.newName(), RefuseRenamed: true})
-		bodies := collect(s, tallymq.HandlerOptions{})
-		d.start(s.run)
-		bodies.waitFor(d.T, 1)
-		equal(d.T, d.countLogs(skipWarning), 1)
+		s := d.store(1, tallymq.Config{Service: d.newName()})
+		collect(s, tallymq.HandlerOptions{})
+		wantText(d.T, s.run(d.ctx), "grant SELECT")
 	})
 }
 
 func TestRenameCheckIsRepeatedAfterLostConnection(t *testing.T) {
 	forDrivers(t, []string{"pgx", "mysql"}, func(d *database) {
-		s := d.withOldRows(tallymq.Config{RefuseRenamed: true})
+		s := d.withOldRows(tallymq.Config{})
 		collect(s, tallymq.HandlerOptions{})
 		scan := "select consumer_group from tallymq_inbox"
 		d.proxy.trigger.Store(&scan)
@@ -190,7 +173,7 @@ func TestRenameCheckWaitsForBrokerAndThenForDatabase(t *testing.T) {
 		d.withOldRows(tallymq.Config{})
 		broker := newProxy(d.T, d.nodes[0])
 		broker.isDown.Store(true)
-		s := d.store(1, tallymq.Config{Nodes: []string{broker.address}, Service: d.newName(), RefuseRenamed: true})
+		s := d.store(1, tallymq.Config{Nodes: []string{broker.address}, Service: d.newName()})
 		collect(s, tallymq.HandlerOptions{})
 		returned := make(chan error, 1)
 		go func() { returned <- s.run(d.ctx) }()
@@ -199,78 +182,62 @@ func TestRenameCheckWaitsForBrokerAndThenForDatabase(t *testing.T) {
 		d.proxy.isDown.Store(true)
 		d.proxy.cut()
 		broker.isDown.Store(false)
-		d.waitForLog("waits for the database before its first message")
-		d.waitForProblem(s, d.name+" waits for the database")
+		d.waitForProblem(s, d.name+" waits for the database before its first message")
 
 		d.proxy.isDown.Store(false)
 		wantText(d.T, <-returned, renameError)
 	})
 }
 
-func TestRenameCheckWaitsForBrokersAnswerOnlyIfRenamesAreRefused(t *testing.T) {
-	for _, refuses := range []bool{false, true} {
-		t.Run(fmt.Sprint("refuses ", refuses), func(t *testing.T) {
-			d := newDatabase(newWorld(t), "sqlite")
-			var mayAsk atomic.Bool
-			token := failGroupQuestionUntil(&mayAsk)
-			s := d.withOldRows(tallymq.Config{RefuseRenamed: refuses, Token: token})
-			bodies := collect(s, tallymq.HandlerOptions{})
-			if !refuses {
-				d.start(s.run)
-				bodies.waitFor(t, 1)
-				equal(t, d.countLogs(renameError), 1)
-				return
-			}
-			returned := make(chan error, 1)
-			go func() { returned <- s.run(d.ctx) }()
-			d.waitForProblem(s, "waits for the broker to say whether it is new")
-			mayAsk.Store(true)
-			wantText(t, <-returned, renameError)
-			equal(t, bodies.all(), nil)
-		})
-	}
+func TestRenameCheckWaitsForBrokersAnswer(t *testing.T) {
+	d := newDatabase(newWorld(t), "sqlite")
+	var mayAsk atomic.Bool
+	s := d.withOldRows(tallymq.Config{Token: failGroupQuestionUntil(&mayAsk)})
+	bodies := collect(s, tallymq.HandlerOptions{})
+	returned := make(chan error, 1)
+	go func() { returned <- s.run(d.ctx) }()
+	d.waitForProblem(s, "waits for the broker to say whether it is new")
+	mayAsk.Store(true)
+	wantText(t, <-returned, renameError)
+	equal(t, bodies.all(), nil)
 }
 
-func TestScanThatNeverEndsIsSkippedOnlyByDefault(t *testing.T) {
-	faults := map[string]string{"slow": "pg_sleep(60)", "cut": "pg_terminate_backend(pg_backend_pid()), pg_sleep(60)"}
-	for name, fault := range faults {
-		for _, refuses := range []bool{false, true} {
-			t.Run(fmt.Sprint(name, " refuses ", refuses), func(t *testing.T) {
-				d := newDatabase(newWorld(t), "pgx")
-				d.withOldRows(tallymq.Config{})
-				d.exec("CREATE FUNCTION faulty(topic text) RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN PERFORM %s; RETURN topic; END'", fault)
-				s := d.store(1, tallymq.Config{Service: d.newName(), RefuseRenamed: refuses})
-				d.exec("ALTER TABLE tallymq_inbox RENAME TO inbox_rows")
-				d.exec("CREATE VIEW tallymq_inbox AS SELECT consumer_group, faulty(topic) AS topic FROM inbox_rows")
-				collect(s, tallymq.HandlerOptions{})
-				d.start(s.run)
-				if refuses {
-					d.waitForProblem(s, "waits for a complete scan of the inbox; set HandlerOptions.Group")
-					equal(t, s.client.Health().Ready, false)
-					return
-				}
-				d.waitForLog("messages wait") // The handler has its message, but the view takes no row.
-				equal(t, d.countLogs(skipWarning), 1)
-			})
-		}
+// addLargeGroup gives a group more rows of another topic than the check reads. They sort before any real message id.
+func (d *database) addLargeGroup(group string) {
+	rows := make([]string, 1_001)
+	for i := range rows {
+		rows[i] = fmt.Sprintf("('%s', '%032d', 'another-topic', 0, 0, 1)", group, i)
 	}
+	d.exec("INSERT INTO tallymq_inbox VALUES %s", strings.Join(rows, ", "))
 }
 
-func TestGroupThatHasRunBeforeMakesNoScan(t *testing.T) {
-	forDrivers(t, []string{"pgx"}, func(d *database) {
-		first := d.withOldRows(tallymq.Config{})
-		applied := collect(first, tallymq.HandlerOptions{Group: d.newName()})
-		d.start(first.run)
-		applied.waitFor(d.T, 1)
-		must(d.T, first.client.Close(d.ctx))
-
-		scan := "select consumer_group from tallymq_inbox"
-		d.proxy.trigger.Store(&scan)
+func TestRenameCheckFindsTopicBehindFirstRowsOfLargeGroup(t *testing.T) {
+	forDrivers(t, []string{"sqlite", "pgx", "mysql"}, func(d *database) {
 		s := d.store(1, tallymq.Config{Service: d.newName()})
+		collect(s, tallymq.HandlerOptions{})
+		d.addLargeGroup("a-stranger")
+		d.addLargeGroup(d.name)
+		id := d.publish(s.client, "k", "old")
+		d.exec("INSERT INTO tallymq_inbox VALUES ('%s', '%s', '%[1]s', 0, 0, 1)", d.name, id)
+		wantText(d.T, s.run(d.ctx), fmt.Sprintf("as group %q", d.name))
+
+		d.exec("DELETE FROM tallymq_inbox WHERE message_id = '%s'", id)
+		d.exec("INSERT INTO tallymq_turn VALUES ('%s', '%[1]s', 'a key', 0, 1, 1)", d.name)
+		wantText(d.T, s.run(d.ctx), fmt.Sprintf("as group %q", d.name))
+
+		d.exec("DELETE FROM tallymq_turn")
+		d.exec("INSERT INTO tallymq_pruned VALUES ('%s', '%[1]s', 0, 1, 1)", d.name)
+		wantText(d.T, s.run(d.ctx), fmt.Sprintf("as group %q", d.name))
+	})
+}
+
+func TestNewHandlerStartsBesideLargeGroupOfAnotherTopic(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
+		s := d.store(1, tallymq.Config{})
 		bodies := collect(s, tallymq.HandlerOptions{})
-		d.start(s.run)
+		d.addLargeGroup("a-stranger")
 		d.publish(s.client, "k", "new")
-		bodies.waitFor(d.T, 1)
-		equal(d.T, d.proxy.trigger.Load() != nil, true)
+		d.start(s.run)
+		equal(d.T, bodies.waitFor(d.T, 1), []string{"new"})
 	})
 }

@@ -120,51 +120,33 @@ func TestParticipantAnswersOnlyItsOwnValidCommands(t *testing.T) {
 			must(d.T, errorOf(s.store.client.Publish(d.ctx, message)))
 		}
 		d.publish(s.store.client, "k", "decline")
-		equal(d.T, d.deadLetters(5)[4].Reason, "no")
-		equal(d.T, d.effects(), []string{"group", "topic"})
+		equal(d.T, d.deadLetters(6)[5].Reason, "no")
+		equal(d.T, d.effects(), []string{"topic"})
 		equal(d.T, d.column("SELECT step_id FROM tallymq_barrier"), nil)
 		wantText(d.T, s.store.client.Consume(d.ctx, d.name, tallymq.HandlerOptions{SagaParticipant: true}, ignore), "needs a database")
 	})
 }
 
-func TestHandlerBesideParticipantMustAnswerByHand(t *testing.T) {
-	forDrivers(t, []string{"sqlite", "pgx", "mysql"}, func(d *database) {
+func TestCommandNeverRunsHandlerThatCannotAnswerIt(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
 		s := &starter{database: d, store: d.store(1, tallymq.Config{})}
 		client := s.store.client
-		must(d.T, client.DeclareTopic(d.ctx, d.name+".replies", tallymq.TopicOptions{Queues: 1}))
-		must(d.T, client.DeclareTopic(d.ctx, d.name+"-undo", tallymq.TopicOptions{Queues: 1}))
-		s.store.handle(tallymq.HandlerOptions{}, func(_ context.Context, exec execer, m *tallymq.Delivery, out *tallymq.Out) error {
-			step := m.Headers["tallymq-saga-step"]
-			reply := tallymq.Message{Topic: d.name + ".replies", Body: fmt.Appendf(nil, `{"step":%q,"phase":"action"}`, step)}
-			err := exec(insert(string(m.Body)))
-			switch string(m.Body) {
-			case "barrier":
-				return errors.Join(err, exec("INSERT INTO tallymq_barrier (step_id, state) VALUES ('"+step+"', 'done')"))
-			case "reply":
-				return errors.Join(err, out.Publish(reply))
-			case "immediate":
-				return errors.Join(err, errorOf(client.Publish(tallymq.Immediate(d.ctx), reply)))
-			}
-			return err
-		})
-		var observed list[string]
-		s.store.handle(tallymq.HandlerOptions{Group: d.name + "-observer"}, func(_ context.Context, _ execer, m *tallymq.Delivery, _ *tallymq.Out) error {
-			observed.add(fmt.Sprint(m.Attempt))
-			return nil
-		})
-		s.store.handleTopic(d.name+"-undo", tallymq.HandlerOptions{SagaParticipant: true}, apply)
-		started := time.Now()
-		d.exec("INSERT INTO tallymq_barrier (step_id, state) VALUES ('%s', 'compensated')", stepID(started, 0))
+		called := collect(s.store, tallymq.HandlerOptions{})
+		observed := d.watch(client, d.name)
 		d.start(s.store.run)
 
-		for number, body := range []string{"overtaken", "forgotten", "barrier", "reply", "immediate"} {
-			must(d.T, errorOf(client.Publish(d.ctx, s.command(stepID(started, number), "action", body))))
+		own := s.command(stepID(time.Now(), 1), "action", "own")
+		foreign := s.command(stepID(time.Now(), 2), "action", "foreign")
+		foreign.Headers["tallymq-saga-group"] = "warehouse"
+		copied := s.command(stepID(time.Now(), 3), "action", "copied")
+		copied.Headers["tallymq-saga-topic"] = "another-topic"
+		for _, message := range []tallymq.Message{own, foreign, copied} {
+			must(d.T, errorOf(client.Publish(d.ctx, message)))
 		}
-		for _, letter := range d.deadLetters(2) {
-			wantText(d.T, letter.Reason, "set HandlerOptions.SagaParticipant")
-		}
-		eventually(d.T, "three effects", func() bool { return len(d.effects()) >= 3 })
-		equal(d.T, d.effects(), []string{"barrier", "immediate", "reply"})
-		equal(d.T, observed.waitFor(d.T, 5), []string{"1", "1", "1", "1", "1"})
+		letters := d.deadLetters(2)
+		wantText(d.T, letters[0].Reason, "set HandlerOptions.SagaParticipant")
+		wantText(d.T, letters[1].Reason, fmt.Sprintf(`"warehouse" as its participant, so the handler of the group %q`, d.name))
+		equal(d.T, called.waitFor(d.T, 1), []string{"copied"})
+		equal(d.T, len(observed.waitFor(d.T, 3)), 3)
 	})
 }

@@ -133,40 +133,54 @@ func TestSavepointsInNamedStatements(t *testing.T) {
 	})
 }
 
-func TestProcedureInsideSavepointOfMessageWarns(t *testing.T) {
+func TestProcedureInsideSavepointOfMessageIsRefused(t *testing.T) {
 	forDrivers(t, []string{"mysql"}, func(d *database) {
+		const call = "CALL retreat()"
 		d.exec("CREATE PROCEDURE retreat() ROLLBACK TO a")
-		s := d.store(1, tallymq.Config{})
-		must(d.T, s.transact(d.ctx, func(exec execer, out *tallymq.Out) error {
-			return errors.Join(out.Publish(d.message("k", "")), exec("SAVEPOINT a"), exec("CALL retreat()"))
-		}))
-		equal(d.T, d.countLogs("may have rolled back its savepoint"), 0)
-		must(d.T, s.transact(d.ctx, func(exec execer, out *tallymq.Out) error {
-			return errors.Join(exec("SAVEPOINT a"), out.Publish(d.message("k", "")), exec("CALL retreat()"))
-		}))
-		equal(d.T, d.countLogs("may have rolled back its savepoint"), 1)
+		client, s := d.sqlStore(d.direct, tallymq.Config{})
+		onPool, err := d.direct.Prepare(call)
+		must(d.T, err)
+		try := func(path string, steps ...string) error {
+			return s.Transact(d.ctx, func(tx tallysql.Tx, out *tallymq.Out) error {
+				onTx, err := tx.PrepareContext(d.ctx, call)
+				must(d.T, err)
+				prepared := map[string]*sql.Stmt{"tx": onTx, "pool": tallysql.Stmt(d.ctx, tx, onPool)}[path]
+				for _, step := range steps {
+					switch {
+					case step == "send":
+						must(d.T, out.Publish(d.message("k", path)))
+					case step == call && prepared != nil:
+						must(d.T, errorOf(prepared.Exec()))
+					default:
+						must(d.T, errorOf(tx.ExecContext(d.ctx, step)))
+					}
+				}
+				return nil
+			})
+		}
+		for _, path := range []string{"text", "tx", "pool"} {
+			wantError(d.T, try(path, "SAVEPOINT a", "send", call), tallymq.ErrTxUndone)
+			must(d.T, try(path, "send", "SAVEPOINT a", call))
+			must(d.T, try(path, "SAVEPOINT a", call, "send"))
+		}
+		equal(d.T, d.delivered(client), []string{"text", "text", "tx", "tx", "pool", "pool"})
 	})
 }
 
-func TestPreparedProcedureInsideSavepointOfMessageWarns(t *testing.T) {
-	forDrivers(t, []string{"mysql"}, func(d *database) {
-		d.exec("CREATE PROCEDURE retreat() ROLLBACK TO a")
-		onPool, err := d.direct.Prepare("CALL retreat()")
-		must(d.T, err)
-		for warnings, prepare := range []func(tallysql.Tx) (*sql.Stmt, error){
-			func(tx tallysql.Tx) (*sql.Stmt, error) { return tx.PrepareContext(d.ctx, "DO 1") },
-			func(tx tallysql.Tx) (*sql.Stmt, error) { return tx.PrepareContext(d.ctx, "CALL retreat()") },
-			func(tx tallysql.Tx) (*sql.Stmt, error) { return tallysql.Stmt(d.ctx, tx, onPool), nil },
-		} {
-			_, s := d.sqlStore(d.direct, tallymq.Config{})
-			must(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, out *tallymq.Out) error {
-				statement, err := prepare(tx)
-				must(d.T, err)
-				must(d.T, errorOf(tx.ExecContext(d.ctx, "SAVEPOINT a")))
-				return errors.Join(out.Publish(d.message("k", "")), errorOf(statement.Exec()))
-			}))
-			equal(d.T, d.countLogs("may have rolled back its savepoint"), warnings)
-		}
+func TestSavepointUndoesFailedPublish(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		client, s := d.pgxStore(d.pool(1), tallymq.Config{})
+		fail := func(out *tallymq.Out) error { return out.PublishJSON(d.name, "k", make(chan int)) }
+		must(d.T, s.Transact(d.ctx, func(tx pgx.Tx, out *tallymq.Out) error {
+			wantError(d.T, pgx.BeginFunc(d.ctx, tx, func(pgx.Tx) error { return fail(out) }), tallymq.ErrInvalidMessage)
+			return out.Publish(d.message("k", "fallback"))
+		}))
+		wantError(d.T, s.Transact(d.ctx, func(tx pgx.Tx, out *tallymq.Out) error {
+			fail(out)
+			pgx.BeginFunc(d.ctx, tx, func(pgx.Tx) error { return fail(out) })
+			return out.Publish(d.message("k", "lost"))
+		}), tallymq.ErrInvalidMessage)
+		equal(d.T, d.delivered(client), []string{"fallback"})
 	})
 }
 

@@ -179,20 +179,24 @@ func TestPreparedStatementAfterRollbackBySQLite(t *testing.T) {
 		_, s := d.sqlStore(d.direct, tallymq.Config{})
 		onPool, err := d.direct.Prepare(text)
 		must(d.T, err)
-		ignoreRollback := func(prepare func(tallysql.Tx) (*sql.Stmt, error)) (warnings int) {
+		for _, prepare := range []func(tallysql.Tx) (*sql.Stmt, error){
+			func(tx tallysql.Tx) (*sql.Stmt, error) { return tallysql.Stmt(d.ctx, tx, onPool), nil },
+			func(tx tallysql.Tx) (*sql.Stmt, error) { return tx.PrepareContext(d.ctx, text) },
+			func(tx tallysql.Tx) (*sql.Stmt, error) {
+				onTx, err := tx.PrepareContext(d.ctx, text)
+				return tallysql.Stmt(d.ctx, tx, onTx), err
+			},
+		} {
 			wantError(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, _ *tallymq.Out) error {
 				statement, err := prepare(tx)
 				must(d.T, err)
-				for _, name := range []string{"a", "a", "b"} {
-					statement.Exec(name)
-				}
+				must(d.T, errorOf(statement.Exec("a")))
+				statement.Exec("a")
+				statement.Exec("b")
 				return nil
 			}), tallymq.ErrTxEnded)
-			return d.countLogs("SQLite has rolled back")
+			equal(d.T, d.effects(), nil)
 		}
-		equal(d.T, ignoreRollback(func(tx tallysql.Tx) (*sql.Stmt, error) { return tallysql.Stmt(d.ctx, tx, onPool), nil }), 0)
-		equal(d.T, d.effects(), nil)
-		equal(d.T, ignoreRollback(func(tx tallysql.Tx) (*sql.Stmt, error) { return tx.PrepareContext(d.ctx, text) }), 1)
 	})
 }
 

@@ -17,8 +17,8 @@ type guarded struct {
 	guard       *tables.Guard
 	calls       *calls
 	isSavepoint bool
-	// messages is how many messages had been published when the savepoint was set.
-	messages int
+	// position is what had been published when the savepoint was set.
+	position tables.Position
 }
 
 // preparedField holds a connection's prepared statements by their names. No method returns them.
@@ -58,7 +58,7 @@ func (g *guarded) Begin(ctx context.Context) (pgx.Tx, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &guarded{Tx: savepoint, guard: g.guard, calls: g.calls, isSavepoint: true, messages: g.guard.Savepoints.Messages()}, nil
+	return &guarded{Tx: savepoint, guard: g.guard, calls: g.calls, isSavepoint: true, position: g.guard.Savepoints.Position()}, nil
 }
 
 func (g *guarded) Commit(ctx context.Context) error {
@@ -78,7 +78,7 @@ func (g *guarded) Rollback(ctx context.Context) error {
 	defer g.calls.leave()
 	err := g.Tx.Rollback(ctx)
 	if !errors.Is(err, pgx.ErrTxClosed) {
-		g.guard.Savepoints.NoteRollback(g.messages)
+		g.guard.Savepoints.NoteRollback(g.position)
 	}
 	return err
 }
@@ -96,7 +96,7 @@ func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.Com
 func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
 	g.calls.enter()
 	defer g.calls.leave()
-	if controlsSavepoints := g.guard.NotePrepared(sql); !controlsSavepoints {
+	if !g.guard.MayControlSavepoints(sql) {
 		if err := g.guard.Admit(sql); err != nil {
 			return nil, err
 		}

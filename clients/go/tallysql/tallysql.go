@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"reflect"
 	"runtime/debug"
+	"sync"
 	"sync/atomic"
 
 	"tallymq.example/tallymq"
@@ -59,7 +60,7 @@ func Stmt(ctx context.Context, tx Tx, stmt *sql.Stmt) *sql.Stmt {
 	if !isOurs {
 		return Unwrap(tx).StmtContext(ctx, stmt)
 	}
-	if g.guard.Dialect == tables.SQLite { // Each run needs keepOpen.
+	if g.guard.Dialect == tables.SQLite && !g.hasForwarded(stmt) { // Each run needs keepOpen.
 		return g.forward(context.WithValue(ctx, preparedKey{}, stmt), stmt)
 	}
 	return g.StmtContext(ctx, stmt)
@@ -72,9 +73,8 @@ type guarded struct {
 	// closeRows closes the latest result. A connection to a server cannot have an earlier result open.
 	closeRows atomic.Pointer[func()]
 	unwrap    func() *sql.Tx
-	// hasPrepared is set once the application has a statement that runs unseen. PrepareContext cannot forward all
-	// statements, because the pool's own transactions would refuse to bind them.
-	hasPrepared atomic.Bool
+	// forwarded is the set of statements that PrepareContext has made on unwrap, and that tx therefore cannot bind.
+	forwarded sync.Map
 	// revoked ends when the client no longer waits for the application's function.
 	revoked context.Context
 	revoke  context.CancelFunc
@@ -109,7 +109,7 @@ func (g *guarded) Rollback() error { return g.guard.Refuse() }
 
 func (g *guarded) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
 	query := textOf(stmt)
-	if controlsSavepoints := g.guard.NotePrepared(query); controlsSavepoints {
+	if g.guard.MayControlSavepoints(query) || g.hasForwarded(stmt) {
 		return g.forward(ctx, stmt)
 	}
 	g.keepOpen()
@@ -124,6 +124,11 @@ func (g *guarded) forward(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
 	return g.tx.StmtContext(ctx, stmt) // Only database/sql can build a statement that holds the error.
 }
 
+func (g *guarded) hasForwarded(stmt *sql.Stmt) bool {
+	_, found := g.forwarded.Load(stmt)
+	return found
+}
+
 // textOf returns the text of a statement, which has no method for that.
 func textOf(stmt *sql.Stmt) string { return reflect.ValueOf(stmt).Elem().FieldByName("query").String() }
 
@@ -131,11 +136,8 @@ func textOf(stmt *sql.Stmt) string { return reflect.ValueOf(stmt).Elem().FieldBy
 // each further statement by itself. BEGIN fails within a transaction. Otherwise it begins one that lacks the mark, and
 // so will be rolled back. It costs no round trip.
 func (g *guarded) keepOpen() {
-	if g.guard.Dialect != tables.SQLite {
-		return
-	}
-	if _, err := g.tx.Exec("BEGIN"); err == nil && g.hasPrepared.Load() {
-		g.guard.MayHaveAutocommitted.Store(true)
+	if g.guard.Dialect == tables.SQLite {
+		_, _ = g.tx.Exec("BEGIN")
 	}
 }
 
@@ -152,25 +154,34 @@ func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (s
 	return result, g.guard.NoteResult(ctx, err)
 }
 
+// PrepareContext forwards only the statements whose runs the guard must see, because the pool's own transactions refuse
+// to bind a forwarded one.
 func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
-	if controlsSavepoints := g.guard.NotePrepared(query); controlsSavepoints {
-		return g.prepareSavepoint(ctx, query)
+	if g.guard.MayControlSavepoints(query) {
+		return g.prepareWatched(ctx, query)
 	}
 	if err := g.admit(query); err != nil {
 		return nil, err
 	}
-	g.hasPrepared.Store(true)
-	stmt, err := g.tx.PrepareContext(ctx, query)
+	prepare := g.tx.PrepareContext
+	if g.guard.Dialect == tables.SQLite { // Each run needs keepOpen.
+		prepare = g.prepareWatched
+	}
+	stmt, err := prepare(ctx, query)
 	return stmt, g.guard.NoteResult(ctx, err)
 }
 
-// prepareSavepoint returns a statement whose every run the guard sees.
-func (g *guarded) prepareSavepoint(ctx context.Context, query string) (*sql.Stmt, error) {
+// prepareWatched returns a statement whose every run the guard sees.
+func (g *guarded) prepareWatched(ctx context.Context, query string) (*sql.Stmt, error) {
 	// GORM keeps a statement for its own transactions, which take only those of the pool. It calls StmtContext for each run.
 	if bytes.Contains(debug.Stack(), []byte("gorm.io/gorm.(*PreparedStmtTX)")) {
 		return g.tx.PrepareContext(ctx, query)
 	}
-	return g.unwrap().PrepareContext(ctx, query)
+	stmt, err := g.unwrap().PrepareContext(ctx, query)
+	if err == nil {
+		g.forwarded.Store(stmt, nil)
+	}
+	return stmt, err
 }
 
 func (g *guarded) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {

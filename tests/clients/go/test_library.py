@@ -48,10 +48,9 @@ def mariadb():
         yield f"127.0.0.1:{server.port}"
 
 
-# The tests of pools get their own process, because a store inspects stacks only up to 1,000 goroutines.
-@pytest.mark.parametrize("selection", ["-test.skip=^TestAlone|^TestPool", "-test.run=^TestPool"], ids=["main", "pools"])
-def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb, selection):
-    go_test(selection, cluster.addresses, TEST_POSTGRES=f"127.0.0.1:{postgres.port}", TEST_MARIADB=mariadb)
+def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb):
+    servers = {"TEST_POSTGRES": f"127.0.0.1:{postgres.port}", "TEST_MARIADB": mariadb}
+    go_test("-test.skip=^TestAlone", cluster.addresses, **servers)
 
 
 @pytest.mark.parametrize("name", ["TestAloneReadOnlyServer", "TestAloneReadOnlyUnderHandler"])

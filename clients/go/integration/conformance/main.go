@@ -17,6 +17,7 @@ type command struct {
 	Command, ID, SQL, Topic, Key, Traceparent, Reason string
 	Result                                            json.RawMessage
 	DelayMs                                           int `json:"delay_ms"`
+	Immediate                                         bool
 	payload
 
 	Node, Service, Group, Mode, Payload string
@@ -44,7 +45,6 @@ type command struct {
 	CircuitBreaker       bool     `json:"circuit_breaker"`
 	IndependentHalves    bool     `json:"independent_halves"`
 	KeyRuns              bool     `json:"key_runs"`
-	RefuseRenamed        bool     `json:"refuse_renamed"`
 	FailFast             *bool    `json:"fail_fast"`
 	SagaTopics           []string `json:"saga_topics"`
 }

@@ -68,7 +68,7 @@ func (s service[Tx]) run() error {
 // awaitStart waits until the client is ready or Store.Run has failed, if the start is one that may be refused.
 func (s service[Tx]) awaitStart(returned <-chan error) error {
 	failsFast := s.settings.FailFast == nil || *s.settings.FailFast
-	for s.settings.RefuseRenamed && failsFast && !s.client.Health().Ready {
+	for failsFast && s.store != nil && !s.client.Health().Ready {
 		select {
 		case err := <-returned:
 			return err
@@ -192,6 +192,8 @@ func (s service[Tx]) obey(ctx context.Context, first event, tx Tx, out *tallymq.
 			} else {
 				err = out.Publish(messageOf(next))
 			}
+		case "plain_publish":
+			err = s.publishPlainly(ctx, next)
 		case "return":
 			if next.Result != nil && out != nil {
 				return out.SetSagaResult(next.Result)
@@ -203,7 +205,7 @@ func (s service[Tx]) obey(ctx context.Context, first event, tx Tx, out *tallymq.
 			return tallymq.Decline(next.Reason)
 		case "throw":
 			return lastError
-		case "reject":
+		case "reject", "return_reject":
 			return tallymq.Reject(lastError)
 		case "fatal":
 			panic(lastError)
@@ -215,4 +217,11 @@ func (s service[Tx]) obey(ctx context.Context, first event, tx Tx, out *tallymq.
 		}
 		emit(ready)
 	}
+}
+
+func (s service[Tx]) publishPlainly(ctx context.Context, step command) error {
+	if step.Immediate {
+		ctx = tallymq.Immediate(ctx)
+	}
+	return errorOf(s.client.Publish(ctx, messageOf(step)))
 }

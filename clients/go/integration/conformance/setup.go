@@ -27,12 +27,10 @@ func configOf(settings command) tallymq.Config {
 	config := tallymq.Config{
 		Nodes:             strings.Split(settings.Node, ","),
 		Service:           settings.Service,
-		RefuseRenamed:     settings.RefuseRenamed,
 		Topics:            map[string]tallymq.TopicOptions{},
 		TokenFile:         settings.TokenFile,
 		Timeout:           milliseconds(settings.TimeoutMs),
 		CircuitBreaker:    settings.CircuitBreaker,
-		ReserveConnection: true,
 		IndependentHalves: settings.IndependentHalves,
 		CheckAfter:        milliseconds(settings.CheckAfterMs),
 		Logger:            slog.New(logEmitter{}),

@@ -23,9 +23,9 @@ func FirstStepID(timeMs int64) string {
 
 // InsertBarrier reports false, and changes nothing, if the step has a barrier already.
 func (c Conn) InsertBarrier(ctx context.Context, inbox Inbox, b Barrier) (bool, error) {
-	into := "tallymq_barrier (step_id, consumer_group, topic, state, detail) VALUES (?, ?, ?, " + c.boundValue("text") + ", ?)"
+	values := "(step_id, consumer_group, topic, state, detail) VALUES (?, ?, ?, " + c.boundValue("text") + ", ?)"
 	detail := sql.NullString{String: b.Detail, Valid: b.Detail != ""}
-	count, err := c.change(ctx, Statement{c.insertOrIgnore(into), []any{b.Step, inbox.Group, inbox.Topic, b.State, detail}}, "")
+	count, err := c.change(ctx, Statement{c.insertOrIgnore("tallymq_barrier", values), []any{b.Step, inbox.Group, inbox.Topic, b.State, detail}}, "")
 	return count == 1, err
 }
 

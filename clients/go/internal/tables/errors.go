@@ -57,11 +57,6 @@ func IsForbidden(err error) bool {
 	return hasCode(err, "42501", "1142", "1143")
 }
 
-// IsStatementTimeout reports whether the server has ended a statement that took too long.
-func IsStatementTimeout(err error) bool {
-	return hasCode(err, "57014", "1969", "3024")
-}
-
 // IsTooManyConnections reports whether the database has refused a connection because of a limit.
 func IsTooManyConnections(err error) bool {
 	return hasCode(err, "53300", "1040", "1203", "1226")

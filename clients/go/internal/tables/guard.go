@@ -64,8 +64,6 @@ type Guard struct {
 	// IsMarkedByClaim tells a driver that the first statement is a Claim with a fencing token. On PostgreSQL that
 	// leaves the mark, so the driver need not spend a round trip on it.
 	IsMarkedByClaim bool
-	// MayHaveAutocommitted is set if SQLite has rolled back while statements could run unseen.
-	MayHaveAutocommitted atomic.Bool
 	// HasChangedDatabase is set by MySQL's USE, until the driver has changed back.
 	HasChangedDatabase atomic.Bool
 
@@ -152,19 +150,13 @@ func (g *Guard) Admit(script string) error {
 	return nil
 }
 
-// NotePrepared records a prepared script. It reports whether the script has a SAVEPOINT, RELEASE or ROLLBACK TO, in
-// which case the driver must pass each run to Admit.
-func (g *Guard) NotePrepared(script string) (controlsSavepoints bool) {
-	for _, head := range g.Dialect.heads(script) {
+// MayControlSavepoints reports whether a script has or may hide a SAVEPOINT, RELEASE or ROLLBACK TO. If it is prepared,
+// the driver must pass each run to Admit.
+func (g *Guard) MayControlSavepoints(script string) bool {
+	return slices.ContainsFunc(g.Dialect.heads(script), func(head []string) bool {
 		words := wordsOf(head)
-		if savepointControl.MatchString(words) {
-			return true
-		}
-		if g.Dialect == MySQL && opaque.MatchString(words) {
-			g.Savepoints.notePreparedOpaqueStatement()
-		}
-	}
-	return false
+		return savepointControl.MatchString(words) || g.Dialect == MySQL && opaque.MatchString(words)
+	})
 }
 
 // suggestsBody reports whether a statement shows that its script may have a body with semicolons, as a trigger does.

@@ -48,7 +48,7 @@ func TestGuardReadsEachDialect(t *testing.T) {
 	}
 }
 
-func TestGuardDoubtsMySQLThatCanHideRollback(t *testing.T) {
+func TestGuardRefusesMySQLThatCanHideRollback(t *testing.T) {
 	for script, want := range map[string]bool{
 		"IF 1 THEN ROLLBACK TO a; END IF":                   true,
 		"BEGIN NOT ATOMIC ROLLBACK TO a; END":               true,
@@ -60,21 +60,39 @@ func TestGuardDoubtsMySQLThatCanHideRollback(t *testing.T) {
 		guard := Guard{Dialect: MySQL}
 		_ = guard.Admit("SAVEPOINT a")
 		guard.Savepoints.NoteMessage()
-		if err := guard.Admit(script); err != nil || guard.Savepoints.IsInDoubt() != want {
-			t.Errorf("%q: got %v and the doubt %v, want %v", script, err, guard.Savepoints.IsInDoubt(), want)
+		if err := guard.Admit(script); err != nil || errors.Is(guard.Err(), ErrUndone) != want {
+			t.Errorf("%q: got %v and %v, want a refusal: %v", script, err, guard.Err(), want)
 		}
 	}
 }
 
-func TestGuardDoubtsMessageBetweenProcedures(t *testing.T) {
+func TestGuardRefusesMessageBetweenProcedures(t *testing.T) {
 	guard := Guard{Dialect: MySQL}
 	_ = guard.Admit("CALL set_savepoint(); CALL debit()")
 	guard.Savepoints.NoteMessage()
-	if guard.Savepoints.IsInDoubt() {
-		t.Error("a message after the last procedure is in doubt")
+	if guard.Err() != nil {
+		t.Error("a message after the last procedure is refused")
 	}
 	_ = guard.Admit("CALL retreat()")
-	if !guard.Savepoints.IsInDoubt() {
-		t.Error("a message between two procedures is not in doubt")
+	if !errors.Is(guard.Err(), ErrUndone) {
+		t.Error("a message between two procedures is not refused")
+	}
+}
+
+func TestOnlyRollbackToOlderSavepointUndoesFailure(t *testing.T) {
+	failure := errors.New("a publish has failed")
+	for script, want := range map[string]error{
+		"ROLLBACK TO older":                  nil,
+		"RELEASE older":                      failure,
+		"SAVEPOINT newer; ROLLBACK TO newer": failure,
+		"ROLLBACK TO unseen":                 failure,
+	} {
+		guard := Guard{Dialect: PostgreSQL}
+		_ = guard.Admit("SAVEPOINT older")
+		_ = guard.Savepoints.NoteFailure(failure)
+		_ = guard.Admit(script)
+		if got := guard.Savepoints.Failure(); got != want {
+			t.Errorf("%q: got %v, want %v", script, got, want)
+		}
 	}
 }

@@ -2,6 +2,7 @@ package tables
 
 import (
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -10,7 +11,7 @@ import (
 type Keepalives string
 
 // NewKeepalives returns the settings for probes of an idle connection, which give up after 30 s, and for a limit on
-// data that the client does not acknowledge. A timeout of 0 sets no such limit.
+// data that the client does not acknowledge. A timeout of 0 or less sets no such limit.
 func NewKeepalives(probes bool, timeout time.Duration) (columns Keepalives) {
 	if probes {
 		columns = lower("tcp_keepalives_idle", 15) + lower("tcp_keepalives_interval", 5) + lower("tcp_keepalives_count", 3)
@@ -27,9 +28,9 @@ func lower(name string, value int64) Keepalives {
 		"THEN current_setting('%[1]s') ELSE '%[2]d' END, true)", name, value))
 }
 
-// AreRefusedBy reports whether a statement has failed because of these settings.
-func (k Keepalives) AreRefusedBy(err error) bool {
-	return k != "" && len(code(err)) == 5 && hasText(err, "tcp_")
+// AreRefusedBy reports whether a statement has failed because of a setting whose name begins like this.
+func (k Keepalives) AreRefusedBy(err error, name string) bool {
+	return strings.Contains(string(k), name) && len(code(err)) == 5 && hasText(err, name)
 }
 
 // ForbidsSetConfig reports whether a statement has failed because the account may not call PostgreSQL's set_config.

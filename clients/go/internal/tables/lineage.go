@@ -89,8 +89,8 @@ func (c Conn) touch(ctx context.Context, kind, name string) error {
 		return err
 	}
 	if len(ages) == 0 {
-		into := "tallymq_relay (producer_group, owner, token, until_ms) VALUES (?, ?, " + now + ", " + now + ")"
-		return c.run(ctx, c.insertOrIgnore(into), name, kind)
+		values := "(producer_group, owner, token, until_ms) VALUES (?, ?, " + now + ", " + now + ")"
+		return c.run(ctx, c.insertOrIgnore("tallymq_relay", values), name, kind)
 	}
 	if age := time.Duration(number(ages[0])) * time.Millisecond; age.Abs() < HeartbeatInterval/2 {
 		return nil

@@ -79,8 +79,8 @@ func (c Conn) Fence(ctx context.Context, ids []string) (map[string]State, error)
 }
 
 func (c Conn) insertFences(ctx context.Context, ids []string) (int64, error) {
-	into := "tallymq_txn (txn_id, state, created_ms) VALUES " + repeat("(?, 2, "+c.clock()+")", len(ids))
-	return c.exec(ctx, c.insertOrIgnore(into), withIDs(ids)...)
+	values := "(txn_id, state, created_ms) VALUES " + repeat("(?, 2, "+c.clock()+")", len(ids))
+	return c.exec(ctx, c.insertOrIgnore("tallymq_txn", values), withIDs(ids)...)
 }
 
 func (c Conn) replicateByFence(ctx context.Context) error {

@@ -28,3 +28,11 @@ func (c Conn) Enqueue(ctx context.Context, row OutboxRow) error {
 		"delivery_time_ms, created_ms) VALUES (?, ?, ?, '', ?, ?, ?, ?)",
 		row.Group, row.Topic, OutboxKeyHash(row.Topic, row.Key), key, row.Record, row.DeliveryTimeMs, row.CreatedMs)
 }
+
+// Abort keeps a transaction of PostgreSQL from committing, unless it rolls back to a savepoint. In the other dialects,
+// a failed statement does not have that effect, and after a ROLLBACK further statements would commit by themselves.
+func (c Conn) Abort(ctx context.Context) {
+	if c.Dialect == PostgreSQL {
+		_ = c.run(ctx, "SELECT CAST('tallymq: a message for the outbox was refused' AS integer)")
+	}
+}

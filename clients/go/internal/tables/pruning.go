@@ -113,8 +113,8 @@ func (c Conn) RequireUnfiltered(ctx context.Context, table string) error {
 // Advance moves a queue's horizon, unless it is later already. The offset is only for people.
 func (c Conn) Advance(ctx context.Context, inbox Inbox, queue, beforeMs, beforeOffset int64) error {
 	// An insert and then a conditional update work alike in every dialect, and never move a horizon back.
-	into := "tallymq_pruned (consumer_group, topic, queue, before_ms, before_offset) VALUES (?, ?, ?, 0, 0)"
-	if err := c.run(ctx, c.insertOrIgnore(into), inbox.Group, inbox.Topic, queue); err != nil {
+	values := "(consumer_group, topic, queue, before_ms, before_offset) VALUES (?, ?, ?, 0, 0)"
+	if err := c.run(ctx, c.insertOrIgnore("tallymq_pruned", values), inbox.Group, inbox.Topic, queue); err != nil {
 		return err
 	}
 	if err := c.run(ctx, "UPDATE tallymq_pruned SET before_ms = ?, before_offset = ? WHERE "+ofInbox+
@@ -144,8 +144,8 @@ func (c Conn) TakeLease(ctx context.Context, inbox Inbox, owner string, interval
 	if err != nil {
 		return false, err
 	}
-	into := "tallymq_pruner (consumer_group, topic, owner, until_ms, finished_ms) VALUES (?, ?, '', 0, 0)"
-	if err := c.run(ctx, c.insertOrIgnore(into), inbox.Group, inbox.Topic); err != nil {
+	values := "(consumer_group, topic, owner, until_ms, finished_ms) VALUES (?, ?, '', 0, 0)"
+	if err := c.run(ctx, c.insertOrIgnore("tallymq_pruner", values), inbox.Group, inbox.Topic); err != nil {
 		return false, err
 	}
 	// The owner may always renew. Another pruner needs an expired lease, and a last run that is an interval old.

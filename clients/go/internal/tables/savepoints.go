@@ -1,90 +1,102 @@
 package tables
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 )
 
-// ErrUndone means that a rollback to a savepoint has undone the work that a message was published with.
+// ErrUndone means that a rollback to a savepoint has undone the work that a message was published with, or may have.
 var ErrUndone = errors.New("tallymq: a savepoint was rolled back after a message had been published inside it, so " +
 	"nothing was committed; publish after the savepoint is released")
 
-// Savepoints detects a rollback to a savepoint that is older than a message. Such a transaction must fail. Withdrawing
-// the message instead would lose it in silence if a statement was misread.
+var errMayBeUndone = fmt.Errorf("%w; on MySQL, a later CALL, EXECUTE or compound statement counts as such a rollback, "+
+	"because it can hide one, so publish after those statements", ErrUndone)
+
+// Savepoints follows what a rollback to a savepoint undoes. After one that passes a message, the transaction must fail.
+// Withdrawing the message instead would lose it in silence if a statement was misread. One that passes a failed publish
+// lets the transaction go on.
 type Savepoints struct {
-	mu        sync.Mutex
-	messages  int
-	open      []savepoint
-	err       error
-	isInDoubt bool
-	// hasOpaqueStatement is set once a statement such as CALL has been prepared, and so may run unseen at any time.
-	hasOpaqueStatement bool
-	// hidden is the oldest savepoint that such a statement may have set, or nil.
-	hidden *savepoint
+	mu   sync.Mutex
+	now  Position
+	open []savepoint
+	err  error
+	// hidden is the oldest savepoint that a statement such as CALL may have set, or nil.
+	hidden *Position
+}
+
+// Position says what a transaction has published so far.
+type Position struct {
+	Messages int
+	// failure is the error of the first publish that has failed, or nil.
+	failure error
 }
 
 type savepoint struct {
-	name     string
-	messages int
+	Position
+	name string
 }
 
 // NoteMessage records that the application has published a message.
 func (s *Savepoints) NoteMessage() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.messages++
-	if s.hasOpaqueStatement && len(s.open) > 0 {
-		s.isInDoubt = true
-	}
+	s.now.Messages++
 }
 
-// Messages returns the number of messages so far, which a driver keeps with each savepoint that it sets.
-func (s *Savepoints) Messages() int {
+// NoteFailure records and returns the error of a publish.
+func (s *Savepoints) NoteFailure(err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.messages
+	s.now.failure = cmp.Or(s.now.failure, err)
+	return err
 }
 
-// NoteRollback records a rollback to a savepoint that was set after this number of messages.
-func (s *Savepoints) NoteRollback(messages int) {
+// Failure returns the error of a publish that no rollback has undone, or nil.
+func (s *Savepoints) Failure() error { return s.Position().failure }
+
+// Position returns what a driver keeps with each savepoint that it sets.
+func (s *Savepoints) Position() Position {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.messages > messages {
+	return s.now
+}
+
+// NoteRollback records a rollback to a savepoint that was set at this position.
+func (s *Savepoints) NoteRollback(to Position) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.rollBack(to)
+}
+
+// rollBack is NoteRollback for a caller that holds s.mu.
+func (s *Savepoints) rollBack(to Position) {
+	if s.now.Messages > to.Messages {
 		s.err = ErrUndone
 	}
+	s.now.failure = to.failure
 }
 
-// Err returns ErrUndone if a rollback has passed a message.
+// Err returns ErrUndone if a rollback has passed a message, or may have.
 func (s *Savepoints) Err() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.err
 }
 
-// IsInDoubt reports whether a statement whose effects cannot be read may have run inside the savepoint of a message.
-func (s *Savepoints) IsInDoubt() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.isInDoubt
-}
-
+// noteOpaqueStatement records a statement that may set a savepoint, or roll back to any that is open.
 func (s *Savepoints) noteOpaqueStatement() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.hidden == nil {
-		s.hidden = &savepoint{messages: s.messages}
+		s.hidden = &Position{Messages: s.now.Messages}
 	}
-	if s.hidden.messages < s.messages || len(s.open) > 0 && s.open[0].messages < s.messages {
-		s.isInDoubt = true
+	isInsideOpen := len(s.open) > 0 && s.open[0].Messages < s.now.Messages
+	if isInsideOpen || s.hidden.Messages < s.now.Messages {
+		s.err = cmp.Or(s.err, errMayBeUndone)
 	}
-}
-
-func (s *Savepoints) notePreparedOpaqueStatement() {
-	s.mu.Lock()
-	s.hasOpaqueStatement = true
-	s.mu.Unlock()
-	s.noteOpaqueStatement()
 }
 
 func (s *Savepoints) isOpen(name string) bool {
@@ -93,18 +105,19 @@ func (s *Savepoints) isOpen(name string) bool {
 	return slices.ContainsFunc(s.open, func(candidate savepoint) bool { return candidate.name == name })
 }
 
-// noteStatement follows a statement that the guard has admitted. A savepoint that it has not seen counts as the oldest.
+// noteStatement follows a statement that the guard has admitted.
 func (s *Savepoints) noteStatement(verb, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if verb == "SAVEPOINT" {
-		s.open = append(s.open, savepoint{name, s.messages})
+		s.open = append(s.open, savepoint{Position: s.now, name: name})
 		return
 	}
-	messages := 0
+	// A savepoint that the guard has not seen counts as older than all messages, and as newer than any failure.
+	target := Position{failure: s.now.failure}
 	for i, candidate := range slices.Backward(s.open) {
 		if candidate.name == name {
-			messages = candidate.messages
+			target = candidate.Position
 			s.open = s.open[:i]
 			if verb == "ROLLBACK" {
 				s.open = append(s.open, candidate)
@@ -112,7 +125,7 @@ func (s *Savepoints) noteStatement(verb, name string) {
 			break
 		}
 	}
-	if verb == "ROLLBACK" && s.messages > messages {
-		s.err = ErrUndone
+	if verb == "ROLLBACK" {
+		s.rollBack(target)
 	}
 }
