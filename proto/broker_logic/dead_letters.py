@@ -90,6 +90,7 @@ class Handled(Struct, frozen=True):
     overtaken_ids: Sequence[bytes] = ()
     maybe_overtaken_ids: Sequence[bytes] = ()
     checked: bool = False
+    left_out: bool = False
 
 
 def selection_of(request: AnyRequest) -> Selection:
@@ -130,6 +131,7 @@ class Page:
         self.letters, self._stop = select(view, selection.group, queue, criteria, place.offset, end, limit)
         self._records: list[bytes] = []
         self._for_redrive, self._is_checked = for_redrive, False
+        self._leaves_out = False
         self._left_out: list[DeadLetterInfo] = []
         self._checked_offsets: tuple[int, ...] = ()
 
@@ -139,6 +141,7 @@ class Page:
 
     def leave_out_overtaken(self, check: Check) -> None:
         """Keep only the letters that are known not to be overtaken, after `read_records` and `mark_overtaken`."""
+        self._leaves_out = True
         self._left_out = [each for each in self.letters if each.overtaken is not Overtaken.NO]
         kept = [pair for pair in zip(self.letters, self._records, strict=True) if pair[0].overtaken is Overtaken.NO]
         self.letters, self._records = [letter for letter, _ in kept], [record for _, record in kept]
@@ -187,7 +190,8 @@ class Page:
         letters = [*self.letters, *self._left_out] if self._is_checked else []
         overtaken = [_id_of(each) for each in letters if each.overtaken is Overtaken.YES]
         unknown = [_id_of(each) for each in letters if each.overtaken is Overtaken.UNKNOWN]
-        return Handled(count, self._next(self._stop), page, time_ms, overtaken, unknown, self._is_checked)
+        after = self._next(self._stop)
+        return Handled(count, after, page, time_ms, overtaken, unknown, self._is_checked, self._leaves_out)
 
     def _next(self, offset: int) -> bytes:
         run, queue, _, _, end = self._place

@@ -12,9 +12,6 @@ letters of earlier releases. It answers NO only if it has seen everything that f
 
 Marking a dead letter when its key gets another message would cost every publish or acknowledgement a lookup. It would
 also miss topics without key order, whose keys the state machine never sees.
-
-`RedriveUnlessOvertaken` is a method of its own, because an older server would ignore a new field and redrive
-everything.
 """
 
 from __future__ import annotations

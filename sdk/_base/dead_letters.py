@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
+from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2 as pb
 
 PAGE_MAX = 1_000
@@ -45,12 +47,15 @@ class Overtakings:
 
     certain: Letters = field(default_factory=Letters)
     possible: Letters = field(default_factory=Letters)
+    are_left_out: bool = False
+    """Whether they stay dead letters."""
 
     def __bool__(self) -> bool:
         return bool(self.certain.count or self.possible.count)
 
     def add(self, reply: pb.HandledDeadLetters) -> None:
         """Count the overtaken dead letters in a redrive's reply. If the server did not check, any may be overtaken."""
+        self.are_left_out = reply.left_out
         self.certain.add(len(reply.overtaken_ids), map(bytes.hex, reply.overtaken_ids))
         possible = len(reply.maybe_overtaken_ids) if reply.checked else reply.count
         self.possible.add(possible, map(bytes.hex, reply.maybe_overtaken_ids))
@@ -121,7 +126,8 @@ class Walk:
     def _count_page(self, reply: pb.HandledDeadLetters) -> None:
         """Count a finished page. If `reply` answers a retry, it lacks the dead letters that the lost call handled."""
         plan = self._plan
-        if isinstance(self.request, pb.RedriveUnlessOvertakenRequest):
+        reply.left_out |= isinstance(self.request, pb.RedriveUnlessOvertakenRequest)
+        if reply.left_out:
             self.count += max(plan.count + _flagged(plan) - _flagged(reply), reply.count)
             self.left_out += _flagged(reply)
             self.overtakings.add(reply)
@@ -131,11 +137,13 @@ class Walk:
             self.overtakings.add(reply if reply.count >= plan.count else plan)
 
 
-def request_type(*, redrives: bool, skip_overtaken: bool) -> type[Request]:
-    """Return the class of a redrive's or a deletion's requests."""
-    if not redrives:
-        return pb.DiscardDeadLettersRequest
-    return pb.RedriveUnlessOvertakenRequest if skip_overtaken else pb.RedriveDeadLettersRequest
+def redrive_request(fields: Mapping[str, Any], *, skip_overtaken: bool, include_overtaken: bool) -> Request:
+    """Return a redrive's request. Raises ConfigurationError."""
+    if skip_overtaken and include_overtaken:
+        raise ConfigurationError("A redrive cannot both skip and include the overtaken dead letters.")
+    if skip_overtaken:
+        return pb.RedriveUnlessOvertakenRequest(**fields)
+    return pb.RedriveDeadLettersRequest(**fields, include_overtaken=include_overtaken)
 
 
 def _flagged(reply: pb.HandledDeadLetters) -> int:

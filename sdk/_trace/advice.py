@@ -110,7 +110,7 @@ def _for_dead_letter(message: pb.TracedMessage, delivery: pb.TracedDelivery, ove
         verb = "has overtaken" if overtaken == "yes" else "may have overtaken"
         reason = (
             f"A later message of its key {verb} it in {group}, so a redrive could overwrite newer data. "
-            "Redrive it only if the order does not matter, and delete it if it is obsolete."
+            "Redrive it with --include-overtaken only if the order does not matter, and delete it if it is obsolete."
         )
     return step(reason, "dead-letter show", group, topic, identity)
 

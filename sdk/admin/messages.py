@@ -11,7 +11,7 @@ from typing import Any, Literal, TypeVar
 
 from tallymq._base import times
 from tallymq._base.compression import plain_body
-from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk
+from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk, redrive_request
 from tallymq._base.records import check_name, checked_id, readable
 from tallymq._transport.attempts import ACTS_AGAIN, after_unknown_outcome, forbid_repeat
 from tallymq.admin._calls import Caller, built, check_count, operation
@@ -21,6 +21,8 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Message, Time, utc_time
 
 PAGE_MAX = 1_000
+_LEFT_OUT = "They stay dead letters. If they add something, as transfers do, pass include_overtaken=True."
+_REDRIVEN = "They were redriven, and may overwrite newer data. skip_overtaken=True leaves such letters out."
 
 log = logging.getLogger("tallymq")
 
@@ -91,9 +93,8 @@ class DeadLetter:
 class RedriveCount(int):
     """How many dead letters were redriven, and which of the selected ones a later message of their key had overtaken.
 
-    With `skip_overtaken`, the dead letters that the attributes count were left out. Otherwise they were redriven.
-
     Attributes:
+        skipped: How many of those below were left out, and stay dead letters: all of them, or none.
         overtaken: How many were overtaken.
         overtaken_ids: The message ids of the first 10,000 of them.
         maybe_overtaken: For how many the broker could not tell.
@@ -104,6 +105,7 @@ class RedriveCount(int):
         print(count.overtaken_ids)
     """
 
+    skipped: int = 0
     overtaken: int = 0
     overtaken_ids: tuple[str, ...] = ()
     maybe_overtaken: int = 0
@@ -273,6 +275,7 @@ class MessageOperations(Caller):
         reason: str | None = None,
         rate: int | None = None,
         skip_overtaken: bool = False,
+        include_overtaken: bool = False,
         dry_run: bool = False,
         timeout_s: float | None = None,
     ) -> RedriveCount:
@@ -282,8 +285,8 @@ class MessageOperations(Caller):
         error or an interruption, call again for the rest. Those with the reason "inbox pruned" may have been applied
         already, so they are redriven only by their id or by that reason.
 
-        A dead letter that a later message of its key has overtaken can overwrite newer data. Unless `skip_overtaken`
-        is set, such a dead letter is redriven too, and a warning is logged.
+        A dead letter that a later message of its key has overtaken can overwrite newer data. On a key-ordered
+        topic it stays a dead letter, and on other topics it is redriven. A warning says which, unless you choose.
 
         Args:
             group: The consumer group.
@@ -293,6 +296,7 @@ class MessageOperations(Caller):
             rate: The most messages per second. By default there is no limit.
             skip_overtaken: Leave out those that are overtaken, or for which the broker cannot tell. They stay dead
                 letters.
+            include_overtaken: Redrive those too. That is right for messages that add something, such as transfers.
             dry_run: Only count them.
             timeout_s: Overrides the client's timeout, for each call to the broker.
 
@@ -300,25 +304,23 @@ class MessageOperations(Caller):
             How many were redriven, or would be: an `int` whose attributes tell which were overtaken.
 
         Raises:
-            UpgradeUnfinished: `skip_overtaken` is set, and a server runs a version before 0.4.0.
+            ConfigurationError: Both `skip_overtaken` and `include_overtaken` are set.
             UnknownGroup: There is no such group.
             UnknownTopic: There is no such topic.
 
         Example:
             tally.admin.redrive_dead_letters("bank-b", "transfers", reason="ConnectionError", rate=100)
         """
-        fields, found = _selection(group, topic, message_id, reason) | {"dry_run": dry_run}, Overtakings()
-        request = (
-            pb.RedriveUnlessOvertakenRequest(**fields) if skip_overtaken else pb.RedriveDeadLettersRequest(**fields)
-        )
+        fields = _selection(group, topic, message_id, reason) | {"dry_run": dry_run}
+        request = redrive_request(fields, skip_overtaken=skip_overtaken, include_overtaken=include_overtaken)
+        found = Overtakings()
         try:
             count = RedriveCount(await self._walk(request, rate, timeout_s, found))
         finally:
-            if found and not dry_run and not skip_overtaken:
-                advice = (
-                    "They were redriven, and may overwrite newer data. skip_overtaken=True leaves such letters out."
-                )
+            if found and not (dry_run or skip_overtaken or include_overtaken):
+                advice = _LEFT_OUT if found.are_left_out else _REDRIVEN
                 log.warning("Redrive for group %s on topic %s: %s %s", group, topic, found, advice)
+        count.skipped = found.certain.count + found.possible.count if found.are_left_out else 0
         count.overtaken, count.overtaken_ids = found.certain.count, tuple(found.certain.ids)
         count.maybe_overtaken, count.maybe_overtaken_ids = found.possible.count, tuple(found.possible.ids)
         return count

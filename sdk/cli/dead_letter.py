@@ -9,7 +9,7 @@ from typing import Any, Literal
 import click
 
 from tallymq._base.compression import plain_body
-from tallymq._base.dead_letters import RATE_MAX, Overtakings, Walk, request_type
+from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk, redrive_request
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.cli.command import Group, Run, confirm, parameters, pass_run, yes_option
 from tallymq.cli.delayed import LISTED_MAX
@@ -18,6 +18,7 @@ from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.record import letter_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
+from tallymq.proto import admin_pb2 as pb
 
 SHOWN_CHARACTERS = 60
 PROGRESS_S = 5.0
@@ -90,7 +91,7 @@ def list_(run: Run, group: str, topic: str, reason: str | None, limit: int, afte
     if not run.printer.for_programs and any(each["overtaken"] != "no" for each in items):
         run.printer.say(
             "Unless OVERTAKEN is 'no', a redrive could overwrite what a later message of the same key has written. "
-            "`dead-letter redrive --skip-overtaken` leaves those out."
+            "Choose with --skip-overtaken or --include-overtaken."
         )
     if after:
         run.printer.say(f"There may be more: continue with --after {after.hex()}")
@@ -119,12 +120,13 @@ def show(run: Run, group: str, topic: str, message_id: bytes, raw: bool) -> None
 @dead_letter.command(
     examples=(
         "tallymq dead-letter redrive accounting transfers --reason ConnectionError --dry-run",
-        "tallymq dead-letter redrive accounting transfers --skip-overtaken --rate 100 --yes",
+        "tallymq dead-letter redrive accounting transfers --include-overtaken --rate 100 --yes",
         "tallymq dead-letter redrive accounting transfers --id 5fca32b1908d4a7e0000000700000000",
     )
 )
 @_walk_options
 @click.option("--skip-overtaken", is_flag=True, help="Leave out those that are overtaken, or may be.")
+@click.option("--include-overtaken", is_flag=True, help="Redrive those too.")
 @pass_run
 def redrive(run: Run, /, yes: bool, **options: Any) -> None:  # noqa: ANN401 - from click
     """Deliver the dead letters of GROUP on TOPIC again: all, or those that the options select.
@@ -133,9 +135,12 @@ def redrive(run: Run, /, yes: bool, **options: Any) -> None:  # noqa: ANN401 - f
     again meanwhile stays a dead letter. Without --id, it asks first. Those with the reason 'inbox pruned' may have been
     applied already, so only --id or that --reason selects them.
 
-    A dead letter that a later message of its key has overtaken can overwrite newer data. Without --skip-overtaken, it
-    is redriven too, with a warning.
+    A dead letter that a later message of its key has overtaken can overwrite newer data. On a key-ordered topic
+    it stays a dead letter, and the command exits with 7. On other topics it is redriven, with a warning.
+    --include-overtaken is right for messages that add something, such as transfers.
     """
+    if options["skip_overtaken"] and options["include_overtaken"]:
+        raise click.UsageError("--skip-overtaken does not go with --include-overtaken.")
     _Removal(run, "redriven", **options).perform("Redrive {}?", yes=yes or bool(options["ids"]))
 
 
@@ -161,6 +166,7 @@ class _Removal:
     resume: bytes
     dry_run: bool
     skip_overtaken: bool = False
+    include_overtaken: bool = False
     _walks: list[Walk] = field(default_factory=list)
     _overtakings: Overtakings = field(default_factory=Overtakings)
 
@@ -185,6 +191,7 @@ class _Removal:
             if not self.dry_run:
                 self._run.printer.say(self._stopped())
             raise
+        left_out = sum(walk.left_out for walk in self._walks)
         item: dict[str, object] = {"group": self.group, "topic": self.topic, self._done: count, "dry_run": self.dry_run}
         if self._done == "redriven":
             for name, letters in (
@@ -192,7 +199,7 @@ class _Removal:
                 ("maybe_overtaken", self._overtakings.possible),
             ):
                 item |= {name: letters.count, f"{name}_ids": letters.ids}
-            item["skipped"] = sum(walk.left_out for walk in self._walks)
+            item["skipped"] = left_out
         title = f"would be {self._done}" if self.dry_run else self._done
         self._run.printer.one(
             item, (Column("GROUP", "group"), Column("TOPIC", "topic"), Column(title.upper(), self._done))
@@ -201,6 +208,9 @@ class _Removal:
         if missing := [each.request.message_id for each in self._walks if self.ids and not each.count + each.left_out]:
             unknown = _not_found(self.group, self.topic, missing)
             raise replace(unknown, exit=Exit.PARTLY_DONE, definite=None) if count else unknown
+        if left_out and not (self.skip_overtaken or self.dry_run):
+            hint = "If they add something, repeat with --include-overtaken. If they replace a state, delete them."
+            raise Failure(Exit.PARTLY_DONE, f"{left_out:,} of the dead letters stayed.", hint=hint)
 
     @property
     def _count(self) -> int:
@@ -211,7 +221,7 @@ class _Removal:
         if not self._overtakings:
             return
         verb = "would be" if is_plan else "were"
-        if self.skip_overtaken:
+        if self._overtakings.are_left_out:
             outcome = f"They {verb} left out, and stay dead letters."
         else:
             outcome = f"They {verb} redriven, and may overwrite newer data. --skip-overtaken leaves such letters out."
@@ -226,10 +236,10 @@ class _Removal:
         }
         # Leave those that arrived after the count.
         until_ms = max((walk.time_ms for walk in self._walks), default=None)
-        new_request = request_type(redrives=self._done == "redriven", skip_overtaken=self.skip_overtaken)
         self._walks, self._overtakings, said_s = [], Overtakings(), time.monotonic()
         for message_id in dict.fromkeys(self.ids or [b""]):
-            request = new_request(message_id=message_id, until_time_ms=until_ms, dry_run=dry_run, **selection)
+            fields = selection | {"message_id": message_id, "until_time_ms": until_ms, "dry_run": dry_run}
+            request = self._request(fields)
             self._walks.append(walk := Walk(request, self.rate, self._overtakings))
             while not walk.is_done:
                 time.sleep(walk.pause_s)
@@ -238,6 +248,11 @@ class _Removal:
                     said_s = time.monotonic()
                     self._run.printer.say(f"{self._count:,} {self._done} so far.")
         return self._count
+
+    def _request(self, fields: dict[str, Any]) -> Request:
+        if self._done == "deleted":
+            return pb.DiscardDeadLettersRequest(**fields)
+        return redrive_request(fields, skip_overtaken=self.skip_overtaken, include_overtaken=self.include_overtaken)
 
     def _stopped(self) -> str:
         request = self._walks[-1].request

@@ -244,6 +244,23 @@ def test_overtaken_dead_letters_are_marked_and_can_be_left_out(console, api):
     console.shows("They may overwrite newer data.")
 
 
+def test_overtaken_dead_letters_of_an_ordered_topic_stay_unless_they_are_included(console, api):
+    api.call("PUT /topics/statuses", queue_count=1, settings={"order": "key"})
+    api.call("PUT /groups/tracker")
+    api.send("statuses", {"key": "a", "body": "on hold"})
+    api.bury(api.receive("statuses", "tracker", 1), "unknown status")
+    api.send("statuses", {"key": "a", "body": "shipped"})
+    console.open("/console/dead-letters?group=tracker&topic=statuses")
+    console.click("Redrive all")
+    console.shows("Unless you include them, they stay dead letters.")
+    console.click("Redrive")
+    console.shows("They were left out.")
+    console.click("Redrive all")
+    console.page.get_by_label("Include overtaken dead letters").check()
+    console.click("Redrive")
+    console.shows("Redrove 1 dead letter.")
+
+
 def test_dead_letters_are_read_redriven_and_deleted(console, api):
     api.call("PUT /topics/emails", queue_count=2)
     api.call("PUT /groups/sender")

@@ -110,6 +110,7 @@ class RedriveClient(GrowthClient):
         # The service would choose a random run id, and a seed must repeat exactly.
         start = PLACE.pack(*Place(self.ledger.runs, 0))
         request = admin_pb2.RedriveDeadLettersRequest(group=WORKER, topic=self.ledger.name, after=start)
+        request.include_overtaken = True
         walk = Walk(request, rate=self.chance.choice((10, 30, None)))
         while not walk.is_done:
             shard = self.ledger.layouts[0][Place(*PLACE.unpack(request.after)).queue]

@@ -226,7 +226,10 @@ class Admin(AccessHandlers):
         self, request: pb.RedriveDeadLettersRequest, principal: Principal
     ) -> pb.HandledDeadLetters:
         selection = dead_letters.selection_of(request)
-        handled = await self._call(DeadLetterAdmin.remove, principal, selection, redrive=True, dry_run=request.dry_run)
+        keep_order = not request.include_overtaken
+        handled = await self._call(
+            DeadLetterAdmin.remove, principal, selection, redrive=True, dry_run=request.dry_run, keep_order=keep_order
+        )
         return dead_letters.handled_message(handled)
 
     async def redrive_unless_overtaken(

@@ -28,9 +28,9 @@ async def across_queues(
     limit, total = request.limit or LIMIT_DEFAULT, await handler(request, principal)
     is_fixed = bool(request.after and Place(*PLACE.unpack(request.after)).stop)
     for _ in range(0 if is_fixed else PAGES_MAX - 1):
-        if not total.next or _count(request, total) >= limit or total.ByteSize() > REPLY_BYTES_MAX or now_s() > until_s:
+        if not total.next or _count(total) >= limit or total.ByteSize() > REPLY_BYTES_MAX or now_s() > until_s:
             break
-        request.after, request.limit = total.next, limit - _count(request, total)
+        request.after, request.limit = total.next, limit - _count(total)
         try:
             page = await handler(request, principal)
         except Refused:
@@ -46,10 +46,10 @@ async def across_queues(
     return total
 
 
-def _count(request: AnyRequest, reply: Reply) -> int:
+def _count(reply: Reply) -> int:
     """Return how many dead letters a reply covers, including those that were left out."""
     if isinstance(reply, pb.BrowseDeadLettersReply):
         return len(reply.dead_letters)
-    if isinstance(request, pb.RedriveUnlessOvertakenRequest):
+    if reply.left_out:
         return reply.count + len(reply.overtaken_ids) + len(reply.maybe_overtaken_ids)
     return reply.count

@@ -54,8 +54,11 @@ def test_a_redrive_warns_of_overtaken_letters_or_leaves_them_out(tally, order, c
 
     caplog.clear()
     count = admin.redrive_dead_letters(topic, topic)
-    assert (count, count.overtaken) == (2, 2)
+    assert (count, count.overtaken, count.skipped) == ((0, 2, 2) if order else (2, 2, 0))
     assert [each in caplog.text for each in (handled, waiting, delayed)] == [True, True, False]
+    assert ("include_overtaken=True" in caplog.text) == bool(order)
+    assert admin.redrive_dead_letters(topic, topic, include_overtaken=True) == count.skipped
+    assert verdicts(tally, topic) == {}
 
 
 def test_a_message_that_the_group_filters_does_not_overtake(tally):
@@ -89,7 +92,7 @@ def test_a_message_in_an_added_queue_overtakes(cluster, order):
         assert [each.queue for each in take(client, topic, topic, 1)] == [1]
         assert verdicts(client, topic) == {first: "yes", second: "no"}
         assert client.admin.redrive_dead_letters(topic, topic, skip_overtaken=True) == 1
-        assert client.admin.redrive_dead_letters(topic, topic) == 1
+        assert client.admin.redrive_dead_letters(topic, topic, include_overtaken=True) == 1
         take(client, topic, topic, 2, lambda _: "again")
         wait_dead(client, topic, topic, 2)
         assert verdicts(client, topic) == {first: "yes", second: "no"}
@@ -119,6 +122,25 @@ def test_the_command_line_and_its_advice(cluster, topic, bare_cli):
     assert (asked.code, old in asked.err, "would be redriven" in asked.err) == (2, True, True)
     done = run("dead-letter", "redrive", topic, topic, "--yes")
     assert (done.data["redriven"], done.data["overtaken"], "may overwrite newer data" in done.err) == (1, 1, True)
+
+
+def test_a_plain_redrive_does_not_undo_a_later_message_of_an_ordered_key(cluster, bare_cli):
+    def redrive(*options):
+        return bare_cli("--server", cluster.addresses, "-o", "json", "dead-letter", "redrive", topic, topic, *options)
+
+    with Tally(cluster.url) as client:
+        topic = new_topic(client, order="key")
+        old, _ = bury(client, topic, "a", "b")
+        client.publish(topic, "new", key="a")
+        plan = redrive("--dry-run")
+        assert (plan.code, plan.data["redriven"], plan.data["skipped"]) == (0, 1, 1)
+        done = redrive("--yes")
+        assert (done.code, old in done.err, "--include-overtaken" in done.err) == (7, True, True)
+        assert verdicts(client, topic) == {"a": "yes"}
+
+        assert redrive("--yes", "--include-overtaken", "--skip-overtaken").code == 2
+        assert redrive("--yes", "--include-overtaken").code == 0
+        assert verdicts(client, topic) == {}
 
 
 def test_a_letter_that_is_overtaken_after_the_plan_is_left_out_and_a_lost_reply_changes_no_count(memory_broker):

@@ -71,11 +71,19 @@ class DeadLetterAdmin:
             await self._mark_overtaken(shard, page, selection)
         return page.listed()
 
-    async def remove(self, principal: Principal, selection: Selection, *, redrive: bool, dry_run: bool) -> Handled:
-        """Redrive a page of dead letters atomically, or else delete it."""
+    async def remove(
+        self, principal: Principal, selection: Selection, *, redrive: bool, dry_run: bool, keep_order: bool = False
+    ) -> Handled:
+        """Redrive a page of dead letters atomically, or else delete it.
+
+        With `keep_order`, a redrive on a key-ordered topic leaves those that may be overtaken.
+        """
         shard, page = await self._select(selection, for_redrive=redrive)
+        is_ordered = self._cluster.topic(selection.topic).ordered_by_key
+        if redrive and keep_order and is_ordered:
+            return await self._redrive_unless_overtaken(shard, page, selection, dry_run=dry_run)
         time_ms = shard.clock_ms
-        if redrive and not dry_run and self._cluster.topic(selection.topic).ordered_by_key:
+        if redrive and not dry_run and is_ordered:
             # Dead letters are stored without their key hashes.
             await self._read_records(shard, page)
         if redrive:
@@ -90,6 +98,11 @@ class DeadLetterAdmin:
     async def redrive_unless_overtaken(self, principal: Principal, selection: Selection, *, dry_run: bool) -> Handled:
         """Redrive those dead letters of a page that are known not to be overtaken."""
         shard, page = await self._select(selection, for_redrive=True)
+        return await self._redrive_unless_overtaken(shard, page, selection, dry_run=dry_run)
+
+    async def _redrive_unless_overtaken(
+        self, shard: Shard, page: Page, selection: Selection, *, dry_run: bool
+    ) -> Handled:
         time_ms = shard.clock_ms
         if dry_run:
             require_support(self._cluster, shard, MACHINE_VERSION_14)

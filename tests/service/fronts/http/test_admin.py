@@ -146,8 +146,12 @@ async def test_one_request_redrives_dead_letters_of_all_queues(http: Http) -> No
     assert (await http.send(f"POST {group}/dead-letters/redrive", json={"after": "00"})).problem[1] == "OUT_OF_RANGE"
 
 
-async def test_overtaken_dead_letters_are_marked_and_can_be_left_out(http: Http) -> None:
-    await http.ok("PUT /v1/topics/jobs")
+@pytest.mark.parametrize(
+    ("order", "leaving", "including"),
+    [("none", "redrive-unless-overtaken", {}), ("key", "redrive", {"include_overtaken": True})],
+)
+async def test_overtaken_dead_letters_are_marked_and_can_be_left_out(http: Http, order, leaving, including) -> None:
+    await http.ok("PUT /v1/topics/jobs", json={"settings": {"order": order}})
     messages = [{"topic": "jobs", "key": str(number), "body": "x"} for number in range(8)]
     ids = (await http.ok("POST /v1/messages", json={"messages": messages}))["message_ids"]
     group, receipts = "/v1/topics/jobs/groups/workers", []
@@ -161,8 +165,9 @@ async def test_overtaken_dead_letters_are_marked_and_can_be_left_out(http: Http)
             each["message_id"]: each["overtaken"] for each in (await http.ok(f"GET {group}/{path}"))["dead_letters"]
         }
         assert [found[each] for each in ids] == ["yes"] * 5 + ["no"] * 3
-    for path, count in (("redrive-unless-overtaken", 3), ("redrive", 5)):
-        done = await http.ok(f"POST {group}/dead-letters/{path}", json={})
+    for path, body, count in ((leaving, {}, 3), ("redrive", including, 5)):
+        done = await http.ok(f"POST {group}/dead-letters/{path}", json=body)
+        assert done["left_out"] == (count == 3)
         assert (done["count"], sorted(done["overtaken_ids"]), done["checked"]) == (count, sorted(ids[:5]), True)
 
 

@@ -100,6 +100,8 @@ async def remove_dead_letters(client: Client) -> None:
         else "DiscardDeadLetters"
     )
     fields, after = {"group": client.group(), "topic": client.source(), "limit": client.chance.choice((2, 100))}, b""
+    if method == "RedriveDeadLetters":
+        fields["include_overtaken"] = True
     while after := (await client.admin(method, after=after, **fields)).next:
         await client.pause(0.2)
 

@@ -32,6 +32,12 @@ _SKIP_OVERTAKEN = Field(
     help="Those that a later message of their key has overtaken, or may have, stay dead letters.",
     kind="checkbox",
 )
+_INCLUDE_OVERTAKEN = Field(
+    "include_overtaken",
+    "Include overtaken dead letters",
+    help="That is right for messages that add something, such as transfers. Others may overwrite newer data.",
+    kind="checkbox",
+)
 
 
 class _Walk(NamedTuple):
@@ -97,7 +103,9 @@ async def _walk(visit: Visit, redrive: bool, seconds: float, *, dry_run: bool) -
                 request = pb.RedriveUnlessOvertakenRequest(**fields, after=after)
                 page = await admin.redrive_unless_overtaken(request, principal)
             elif redrive:
-                page = await admin.redrive_dead_letters(pb.RedriveDeadLettersRequest(**fields, after=after), principal)
+                includes = not dry_run and bool(visit.text("include_overtaken"))
+                plain = pb.RedriveDeadLettersRequest(**fields, after=after, include_overtaken=includes)
+                page = await admin.redrive_dead_letters(plain, principal)
             else:
                 page = await admin.discard_dead_letters(pb.DiscardDeadLettersRequest(**fields, after=after), principal)
         except Refused as refused:
@@ -125,7 +133,9 @@ async def _ask(redrive: bool, visit: Visit) -> Prompt:
     subject += f" of {group} on {topic}" + (f' with "{reason}" in the reason' if reason else "")
     if redrive:
         plan = [f"{subject} will be delivered again, to this group only, with fresh attempts."]
-        if walk.overtakings:
+        if walk.overtakings and walk.overtakings.are_left_out:
+            plan.append(f"{walk.overtakings} Unless you include them, they stay dead letters.")
+        elif walk.overtakings:
             plan.append(f"{walk.overtakings} Unless you leave them out, they may overwrite newer data.")
         if not walk.is_complete:
             plan.append("Not all have been checked yet: a later message of the same key may have overtaken others.")
@@ -137,7 +147,8 @@ async def _ask(redrive: bool, visit: Visit) -> Prompt:
     )
     if not visit.text("id"):
         plan.append("Messages that become dead letters from now on are left alone.")
-    fields = [_SKIP_OVERTAKEN] if redrive else []
+    choice = _INCLUDE_OVERTAKEN if walk.overtakings.are_left_out else _SKIP_OVERTAKEN
+    fields = [choice] if redrive else []
     return Prompt(f"{verb} dead letters", verb, _address(visit), plan, fields, hidden, is_destructive=not redrive)
 
 
@@ -147,7 +158,8 @@ async def _run(redrive: bool, visit: Visit) -> Done:
     walk = await _walk(visit, redrive, WALK_S, dry_run=False)
     rest = "" if walk.is_complete else " More may remain: repeat it for the rest."
     if walk.overtakings:
-        outcome = "They were left out." if visit.text("skip_overtaken") else "They may overwrite newer data."
+        are_left_out = walk.overtakings.are_left_out or visit.text("skip_overtaken")
+        outcome = "They were left out." if are_left_out else "They may overwrite newer data."
         rest = f" {walk.overtakings} {outcome}{rest}"
     return Done(_address(visit), f"{'Redrove' if redrive else 'Deleted'} {counted(walk.handled, 'dead letter')}.{rest}")
 
