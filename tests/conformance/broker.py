@@ -120,7 +120,7 @@ class Broker:
     def lease(self, wait_ms: int = 30_000) -> broker_pb2.ReceivedMessage | None:
         """Take a message, as another consumer of the group."""
         request = broker_pb2.ReceiveRequest(
-            topic=self.incoming, consumer_group=self.group, wait_ms=wait_ms, lease_ms=NEVER_MS, refund_expired=True
+            topic=self.incoming, consumer_group=self.group, wait_ms=wait_ms, lease_ms=NEVER_MS
         )
         return next(iter(self.stub.Receive(request, timeout=DEADLINE_S).messages), None)
 

@@ -261,14 +261,14 @@ class SimpleBroker:
         tags: str = "",
         where: str = "",
         no_backoff: bool = False,
-        refund_expired: bool = False,
         manual_attempts: bool = False,
         decompress: bool = False,
     ) -> list[Received]:
         """Lease up to `max_messages` (default 1) from any shards, waiting up to `wait_ms` for the first.
 
-        Together they stay below 4 MiB. `tags` and `where` state the group's filter. With `no_backoff`, a message is due
-        again as soon as this lease expires. With `refund_expired`, it also gets its attempt back and becomes a suspect.
+        Together they stay below 4 MiB. `tags` and `where` state the group's filter. If the lease expires, a message gets
+        its attempt back and becomes a suspect. `no_backoff` is for protocols in which an expiry reports a failure: it
+        then uses the attempt, and the message is due again at once.
         A suspect is returned alone and with its attempt begun, unless `manual_attempts` leaves that to the caller.
         On a key-ordered topic, up to `max_per_key` (default 1) messages have the same key, and those are in order.
         """
@@ -285,7 +285,7 @@ class SimpleBroker:
             start_at_ms=start_at_time_ms,
             filter=filter_of(tags, where),
             no_backoff=no_backoff,
-            refund_expired=refund_expired,
+            refund_expired=not no_backoff,
             key_run_max=max_per_key if has_runs else 0,
         )
         with hints():
@@ -428,7 +428,7 @@ class SimpleBroker:
     ) -> None:
         """Let leases run for `lease_ms` (default 30,000) from now. The receipts stay valid.
 
-        With `begin_attempt`, a lease that then runs out uses an attempt in spite of `refund_expired`.
+        With `begin_attempt`, a lease that then runs out uses an attempt.
         """
         settle = partial(
             self._forwarding.extend, principal, lease_ms=lease_ms or EXTEND_MS_DEFAULT, begin_attempt=begin_attempt

@@ -109,7 +109,6 @@ class Delivery:
                     wait_ms=wait_ms,
                     lease_ms=self._lease_ms,
                     start_at_time_ms=webhook.start_at_ms,
-                    refund_expired=True,
                     manual_attempts=True,
                 )
         except TimeoutError:

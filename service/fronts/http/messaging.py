@@ -126,9 +126,7 @@ class PollParameters(Arguments):
     tags: Tags = ""
     where: Where = ""
     decompress: Decompress = False
-    refund_expired: Annotated[
-        bool, Meta(description="A lease that runs out uses no attempt. Its message comes again alone, as a suspect.")
-    ] = False
+    refund_expired: Annotated[bool, Meta(description="Has no effect: an expired lease is always refunded.")] = False
     manual_attempts: Annotated[
         bool, Meta(description="The consumer runs a suspect alone by itself, after an extend with `begin_attempt`.")
     ] = False
@@ -292,7 +290,6 @@ async def _lease(call: Call, max_messages: int, max_per_key: int = 1) -> list[Re
         start_at_time_ms=given.start_at_time_ms,
         tags=given.tags,
         where=given.where,
-        refund_expired=given.refund_expired,
         manual_attempts=given.manual_attempts,
         decompress=given.decompress,
     )

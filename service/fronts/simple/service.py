@@ -159,7 +159,6 @@ class _Handlers:
             start_at_time_ms=request.start_at_time_ms,
             tags=request.tags,
             where=request.where,
-            refund_expired=request.refund_expired,
             manual_attempts=request.manual_attempts,
             decompress=request.decompress,
         )

@@ -36,12 +36,12 @@ async def test_a_release_uses_no_attempt(node, stub):
 async def test_a_message_that_kills_a_simple_consumer_is_the_only_dead_letter(node, stub):
     await allow_one_attempt(node)
     await send(stub, *keyed(10))
-    first = await receive(stub, refund_expired=True, lease_ms=1_000)
+    first = await receive(stub, lease_ms=1_000)
     assert [each.suspect for each in first] == [False] * 10
 
     handled = []
     while len(handled) < 10:
-        (suspect,) = await receive_all(stub, 1, refund_expired=True, lease_ms=1_000)
+        (suspect,) = await receive_all(stub, 1, lease_ms=1_000)
         assert (suspect.suspect, suspect.attempt) == (True, 1)
         handled.append(suspect.id)
         if suspect.body != b"0":
@@ -54,7 +54,7 @@ async def test_a_message_that_kills_a_simple_consumer_is_the_only_dead_letter(no
 async def test_with_manual_attempts_only_an_announced_suspect_is_charged(node, stub):
     await allow_one_attempt(node)
     await send(stub, *keyed(2))
-    options = {"refund_expired": True, "manual_attempts": True, "lease_ms": 1_000}
+    options = {"manual_attempts": True, "lease_ms": 1_000}
     await receive_all(stub, 2, **options)
     announced, waiting = await receive_all(stub, 2, **options)
     await extend(stub, announced, lease_ms=1_000, begin_attempt=True)
@@ -66,9 +66,9 @@ async def test_with_manual_attempts_only_an_announced_suspect_is_charged(node, s
 async def test_a_suspect_that_meets_an_outage_gets_its_begun_attempt_back(node, stub):
     await allow_one_attempt(node)
     await send(stub, message())
-    await receive(stub, refund_expired=True, lease_ms=1_000)
+    await receive(stub, lease_ms=1_000)
     for _ in range(3):
-        (suspect,) = await receive_all(stub, 1, refund_expired=True, manual_attempts=True)
+        (suspect,) = await receive_all(stub, 1, manual_attempts=True)
         assert suspect.attempt == 1
         await extend(stub, suspect, begin_attempt=True)
         await release(stub, suspect)

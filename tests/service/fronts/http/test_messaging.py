@@ -134,12 +134,12 @@ async def test_neither_a_release_nor_a_first_crash_uses_an_attempt(http: Http) -
     await http.ok(PUBLISH, data=b"a")
     (first,) = await http.receive()
     await http.ok("POST /v1/release", json={"receipts": [first["receipt"]]})
-    (second,) = await http.receive("refund_expired&lease_ms=1000")
-    (third,) = await http.receive("refund_expired&manual_attempts&wait_ms=50000")
+    (second,) = await http.receive("lease_ms=1000")
+    (third,) = await http.receive("manual_attempts&wait_ms=50000")
     assert [(each["attempt"], each["suspect"]) for each in (second, third)] == [(1, False), (1, True)]
     await http.ok("POST /v1/extend", json={"receipts": [third["receipt"]], "begin_attempt": True})
     await http.ok("POST /v1/release", json={"receipts": [third["receipt"]]})
-    bare = await http.send("POST /v1/topics/orders/groups/billing/receive/binary?refund_expired")
+    bare = await http.send("POST /v1/topics/orders/groups/billing/receive/binary")
     assert (bare.headers["Tallymq-Suspect"], bare.headers["Tallymq-Attempt"]) == ("true", "1")
 
 
