@@ -804,7 +804,7 @@ class BrowseDeadLettersReply(_message.Message):
     def __init__(self, dead_letters: _Optional[_Iterable[_Union[DeadLetter, _Mapping]]] = ..., next: _Optional[bytes] = ...) -> None: ...
 
 class RedriveDeadLettersRequest(_message.Message):
-    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run")
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "include_overtaken")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -813,6 +813,7 @@ class RedriveDeadLettersRequest(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message_id: bytes
@@ -821,7 +822,8 @@ class RedriveDeadLettersRequest(_message.Message):
     after: bytes
     limit: int
     dry_run: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    include_overtaken: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., include_overtaken: bool = ...) -> None: ...
 
 class RedriveUnlessOvertakenRequest(_message.Message):
     __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run")
@@ -1074,7 +1076,7 @@ class DiscardDeadLettersRequest(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
 
 class HandledDeadLetters(_message.Message):
-    __slots__ = ("count", "next", "page", "time_ms", "overtaken_ids", "maybe_overtaken_ids", "checked")
+    __slots__ = ("count", "next", "page", "time_ms", "overtaken_ids", "maybe_overtaken_ids", "checked", "left_out")
     COUNT_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     PAGE_FIELD_NUMBER: _ClassVar[int]
@@ -1082,6 +1084,7 @@ class HandledDeadLetters(_message.Message):
     OVERTAKEN_IDS_FIELD_NUMBER: _ClassVar[int]
     MAYBE_OVERTAKEN_IDS_FIELD_NUMBER: _ClassVar[int]
     CHECKED_FIELD_NUMBER: _ClassVar[int]
+    LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
     count: int
     next: bytes
     page: bytes
@@ -1089,7 +1092,8 @@ class HandledDeadLetters(_message.Message):
     overtaken_ids: _containers.RepeatedScalarFieldContainer[bytes]
     maybe_overtaken_ids: _containers.RepeatedScalarFieldContainer[bytes]
     checked: bool
-    def __init__(self, count: _Optional[int] = ..., next: _Optional[bytes] = ..., page: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., overtaken_ids: _Optional[_Iterable[bytes]] = ..., maybe_overtaken_ids: _Optional[_Iterable[bytes]] = ..., checked: bool = ...) -> None: ...
+    left_out: bool
+    def __init__(self, count: _Optional[int] = ..., next: _Optional[bytes] = ..., page: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., overtaken_ids: _Optional[_Iterable[bytes]] = ..., maybe_overtaken_ids: _Optional[_Iterable[bytes]] = ..., checked: bool = ..., left_out: bool = ...) -> None: ...
 
 class DeadLetter(_message.Message):
     __slots__ = ("topic", "queue", "offset", "attempts", "reason", "time_ms", "message_id", "record", "overtaken")

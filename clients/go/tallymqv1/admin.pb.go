@@ -4530,7 +4530,8 @@ func (x *BrowseDeadLettersReply) GetNext() []byte {
 }
 
 // Requeues a page of dead letters for their group only: with the same ids and fresh attempts, behind the messages that
-// are visible now. Calls that follow `next` are one run, which passes over messages that die again.
+// are visible now. Calls that follow `next` are one run, which passes over messages that die again. On a key-ordered
+// topic, a dead letter stays unless it is OVERTAKEN_NO or `include_overtaken` is set.
 type RedriveDeadLettersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the group. [name, 1 to 255 bytes]
@@ -4548,9 +4549,11 @@ type RedriveDeadLettersRequest struct {
 	// The most dead letters for this call; 0 = 100. [messages, 0 to 1,000]
 	Limit uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Only count them.
-	DryRun        bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DryRun bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// Also redrive those that a later message of their key has overtaken, or may have.
+	IncludeOvertaken bool `protobuf:"varint,9,opt,name=include_overtaken,json=includeOvertaken,proto3" json:"include_overtaken,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RedriveDeadLettersRequest) Reset() {
@@ -4639,8 +4642,14 @@ func (x *RedriveDeadLettersRequest) GetDryRun() bool {
 	return false
 }
 
-// Like RedriveDeadLettersRequest, but a dead letter stays unless it is OVERTAKEN_NO. This is a method of its own so that
-// a server before 0.4.0 refuses it: such a server would ignore an unknown field, and redrive everything.
+func (x *RedriveDeadLettersRequest) GetIncludeOvertaken() bool {
+	if x != nil {
+		return x.IncludeOvertaken
+	}
+	return false
+}
+
+// Like RedriveDeadLettersRequest, but a dead letter stays unless it is OVERTAKEN_NO, also without key order.
 type RedriveUnlessOvertakenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the group. [name, 1 to 255 bytes]
@@ -6009,13 +6018,14 @@ type HandledDeadLetters struct {
 	Page []byte `protobuf:"bytes,3,opt,name=page,proto3" json:"page,omitempty"`
 	// The time of the selection, for `until_time_ms`. [Unix ms, 0 to 2^63 - 1]
 	TimeMs int64 `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// The selected dead letters that are OVERTAKEN_YES. RedriveDeadLetters has redriven them and includes them in
-	// `count`. RedriveUnlessOvertaken has left them out. [0 to 1,000 elements; id, 16 bytes]
+	// The selected dead letters that are OVERTAKEN_YES. [0 to 1,000 elements; id, 16 bytes]
 	OvertakenIds [][]byte `protobuf:"bytes,5,rep,name=overtaken_ids,json=overtakenIds,proto3" json:"overtaken_ids,omitempty"`
 	// Likewise those that are OVERTAKEN_UNKNOWN. [0 to 1,000 elements; id, 16 bytes]
 	MaybeOvertakenIds [][]byte `protobuf:"bytes,6,rep,name=maybe_overtaken_ids,json=maybeOvertakenIds,proto3" json:"maybe_overtaken_ids,omitempty"`
 	// Whether these two lists are complete. False for a deletion, and if a server before 0.4.0 took part in the call.
-	Checked       bool `protobuf:"varint,7,opt,name=checked,proto3" json:"checked,omitempty"`
+	Checked bool `protobuf:"varint,7,opt,name=checked,proto3" json:"checked,omitempty"`
+	// Whether those in the two lists stay dead letters. Otherwise they were redriven, and `count` includes them.
+	LeftOut       bool `protobuf:"varint,8,opt,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6095,6 +6105,13 @@ func (x *HandledDeadLetters) GetMaybeOvertakenIds() [][]byte {
 func (x *HandledDeadLetters) GetChecked() bool {
 	if x != nil {
 		return x.Checked
+	}
+	return false
+}
+
+func (x *HandledDeadLetters) GetLeftOut() bool {
+	if x != nil {
+		return x.LeftOut
 	}
 	return false
 }
@@ -20203,7 +20220,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\tunchecked\x18\b \x01(\bR\tunchecked\"g\n" +
 	"\x16BrowseDeadLettersReply\x129\n" +
 	"\fdead_letters\x18\x01 \x03(\v2\x16.tallymq.v1.DeadLetterR\vdeadLetters\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\fR\x04next\"\xe7\x01\n" +
+	"\x04next\x18\x02 \x01(\fR\x04next\"\x94\x02\n" +
 	"\x19RedriveDeadLettersRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -20213,7 +20230,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\runtil_time_ms\x18\x05 \x01(\x03R\vuntilTimeMs\x12\x14\n" +
 	"\x05after\x18\x06 \x01(\fR\x05after\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x17\n" +
-	"\adry_run\x18\b \x01(\bR\x06dryRun\"\xeb\x01\n" +
+	"\adry_run\x18\b \x01(\bR\x06dryRun\x12+\n" +
+	"\x11include_overtaken\x18\t \x01(\bR\x10includeOvertaken\"\xeb\x01\n" +
 	"\x1dRedriveUnlessOvertakenRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -20342,7 +20360,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\runtil_time_ms\x18\x05 \x01(\x03R\vuntilTimeMs\x12\x14\n" +
 	"\x05after\x18\x06 \x01(\fR\x05after\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x17\n" +
-	"\adry_run\x18\b \x01(\bR\x06dryRun\"\xda\x01\n" +
+	"\adry_run\x18\b \x01(\bR\x06dryRun\"\xf5\x01\n" +
 	"\x12HandledDeadLetters\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x12\n" +
@@ -20350,7 +20368,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12#\n" +
 	"\rovertaken_ids\x18\x05 \x03(\fR\fovertakenIds\x12.\n" +
 	"\x13maybe_overtaken_ids\x18\x06 \x03(\fR\x11maybeOvertakenIds\x12\x18\n" +
-	"\achecked\x18\a \x01(\bR\achecked\"\x9d\x02\n" +
+	"\achecked\x18\a \x01(\bR\achecked\x12\x19\n" +
+	"\bleft_out\x18\b \x01(\bR\aleftOut\"\x9d\x02\n" +
 	"\n" +
 	"DeadLetter\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +

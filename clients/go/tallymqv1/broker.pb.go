@@ -1371,10 +1371,10 @@ type ReceiveRequest struct {
 	Tags          string                 `protobuf:"bytes,8,opt,name=tags,proto3" json:"tags,omitempty"`                                             // Optional: the group's filter, `a || b` or `*`. See docs/guides/filters.md.
 	Where         string                 `protobuf:"bytes,9,opt,name=where,proto3" json:"where,omitempty"`                                           // Optional: an SQL-92 condition on headers. With neither, an operator's applies.
 	Decompress    bool                   `protobuf:"varint,11,opt,name=decompress,proto3" json:"decompress,omitempty"`                               // Return compressed bodies decompressed, unless they are damaged or too large.
+	RefundExpired bool                   `protobuf:"varint,12,opt,name=refund_expired,json=refundExpired,proto3" json:"refund_expired,omitempty"`    // Has no effect: an expired lease is always refunded.
 	// A lease that runs out uses no attempt, and makes its message a suspect: it may have killed the consumer. A reply
 	// with a suspect has no other message, and that lease does use an attempt if it runs out.
-	RefundExpired bool `protobuf:"varint,12,opt,name=refund_expired,json=refundExpired,proto3" json:"refund_expired,omitempty"`
-	// With refund_expired, for a process that runs several handlers at once: suspects may come with other messages, and
+	// With manual_attempts, for a process that runs several handlers at once, suspects may come with other messages, and
 	// use no attempt until the consumer calls Extend with begin_attempt. It must then run the suspect alone.
 	ManualAttempts bool `protobuf:"varint,13,opt,name=manual_attempts,json=manualAttempts,proto3" json:"manual_attempts,omitempty"`
 	// On a key-ordered topic: up to 1,000 messages of one key, in order; default 1. Handle them in that order. If one
@@ -1571,7 +1571,7 @@ type ReceivedMessage struct {
 	InboxId         string                 `protobuf:"bytes,18,opt,name=inbox_id,json=inboxId,proto3" json:"inbox_id,omitempty"`                 // The key of the inbox row: `id`, unless there is a replay epoch.
 	Priority        uint32                 `protobuf:"varint,19,opt,name=priority,proto3" json:"priority,omitempty"`
 	FirstCopyTimeMs int64                  `protobuf:"varint,20,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"` // Not 0 if its sender ran again for a repair: the earliest time of a first copy.
-	Suspect         bool                   `protobuf:"varint,21,opt,name=suspect,proto3" json:"suspect,omitempty"`                                            // With refund_expired: an earlier lease of this message ran out.
+	Suspect         bool                   `protobuf:"varint,21,opt,name=suspect,proto3" json:"suspect,omitempty"`                                            // An earlier lease of this message ran out.
 	// For `derived_from` in the messages that the handler publishes. Opaque, and needs no escaping in JSON. Empty from
 	// Read, and from a server before 0.5.0.
 	Cause string `protobuf:"bytes,22,opt,name=cause,proto3" json:"cause,omitempty"`

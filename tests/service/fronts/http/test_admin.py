@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.fronts.http.admin import ADMIN_ROUTES
 from tests.service.fronts.http.client import Http
