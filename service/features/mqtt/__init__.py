@@ -17,7 +17,7 @@ LISTEN = FeatureSetting[Address | None](
     "listen_mqtt", "address", "", "", "Where MQTT clients connect. It also enables /mqtt on the HTTP API."
 )
 CATCH_ALL = FeatureSetting[str](
-    "mqtt_catch_all", "text", "mqtt", "", "Topic for MQTT topics whose first level names none; or `none`."
+    "mqtt_catch_all", "text", "mqtt", "", "Topic, if it exists, for first levels that name none; or `none`."
 )
 CONNECTIONS_MAX = FeatureSetting[int](
     "mqtt_connections_max", "integer", 20_000, "connections", "MQTT connections; each is an open file.", 1, 10**6

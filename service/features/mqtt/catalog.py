@@ -10,7 +10,6 @@ from msgspec import msgpack
 from tallymq.proto.broker_logic.broadcast import Position, ReadOptions
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.service.core.access.authorizer import Principal
-from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.errors import Error, Refused, ignoring
@@ -83,12 +82,6 @@ class Catalog:
         principal, level, to_publish = question
         tenant = tenant_subject(principal.name)
         name, catch_all = None if level in WILDCARDS else tenant + level, self.catch_all and tenant + self.catch_all
-        found = await on_store(self._core, MqttStore.find_topics, principal, name, catch_all, to_publish)
-        if found.ids or name is None or not catch_all:
-            return found
-        with ignoring(Error.TOPIC_EXISTS, Error.PERMISSION_DENIED):
-            # With one queue, subscribers get the messages of all names in order, as they do from other brokers.
-            await self._core.forwarding.call(TopicAdmin.create_topic, principal.direct(), catch_all, 1)
         return await on_store(self._core, MqttStore.find_topics, principal, name, catch_all, to_publish)
 
     async def end_of(self, principal: Principal, topic: str) -> Position:

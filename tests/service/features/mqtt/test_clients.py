@@ -39,7 +39,8 @@ def servers(tmp_path_factory):
     own = [{"listen_mqtt": f"127.0.0.1:{port}"} for port in ports]
     with Cluster.create(tmp_path_factory.mktemp("mqtt"), 1, SETTINGS | own[0]) as cluster:
         cluster.start()
-        for topic in ("sensors", "commands", "native"):
+        cluster.create_topic("mqtt", 1)
+        for topic in ("sensors", "commands", "native", "home"):
             cluster.create_topic(topic)
         with running_gateways(cluster, settings=own[1]) as (gateway,):
             yield SimpleNamespace(url=cluster.url, node=ports[0], gateway=ports[1], http=gateway.metrics_port)
