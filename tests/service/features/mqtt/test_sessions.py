@@ -155,6 +155,7 @@ async def test_a_server_that_cannot_reach_the_leader_ends_its_connections(world,
 
 
 async def test_a_paused_topic_retains_nothing_and_blocks_no_other_wills(world, monkeypatch):
+    await world.admin.topics.create_topic(SYSTEM, "other")
     monkeypatch.setattr(keeper, "WILLS_IN_FLIGHT_MAX", 1)
     monkeypatch.setattr(publisher, "THROTTLED_S_MAX", 0)
     await world.admin.topics.update_topic(SYSTEM, "t", TopicChanges(paused=True))
