@@ -1,7 +1,8 @@
 """Runs a program for each line of JSON on stdin, and prints what was observed as a line of JSON.
 
 It is a process of its own, so that it can have other drivers or a released client. It uses only the client's public
-API. With the argument `bare` it cannot import the client, so the oracle is free of any process-wide patch.
+API, except in `lifting_lockouts`.
+With the argument `bare` it cannot import the client, so the oracle is free of any process-wide patch.
 With `silent-handlers`, for a release whose handlers cannot publish, they use the bare driver's stand-in for `publish`.
 After an empty line, the next program runs in a process that has had no transaction yet.
 A line with the name of a tracing agent starts that agent.
@@ -19,6 +20,7 @@ import sys
 import traceback
 from functools import partial
 from importlib import import_module
+from unittest import mock
 
 from django.test.utils import override_settings
 
@@ -169,8 +171,9 @@ class Run:
         retry = import_module("tallymq").Retry(1)
         register = tally.consumer("in", group="bank", concurrency=1, retry=retry, **options)
         register(handle_async if self.driver.is_async else handle)
-        tally.start()
-        self.settle()
+        with lifting_lockouts():
+            tally.start()
+            self.settle()
         self.errors += [each.reason for each in self.broker.dead_letters("in", "bank")]
         # The client may close the connection of a handler that failed.
         if used and used[-1] is not None and not self.errors:
@@ -185,6 +188,23 @@ class Run:
         sent = [each.body.decode() for each in self.broker.messages("out")] if self.broker else []
         results = [shown(self.results[number]) for number in sorted(self.results)]
         return {"errors": self.errors, "results": results, "messages": sent + self.listed}
+
+
+@contextlib.contextmanager
+def lifting_lockouts():
+    """At the end, free the connections that idle workers keep to themselves, as their next transaction would."""
+    made = []
+    # A released client may have no such class.
+    kind = getattr(sys.modules.get("tallymq._inbox.inbox"), "Lockout", None)
+
+    def make(*arguments):
+        made.append(kind(*arguments))
+        return made[-1]
+
+    with mock.patch("tallymq._inbox.inbox.Lockout", make) if kind else contextlib.nullcontext():
+        yield
+    for each in made:
+        each.lift()
 
 
 def observe(driver, program, url, mode, times, client_options):
