@@ -19,6 +19,7 @@ from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.sdk import adapters
 from tests.support.sdk.checks import SERVERS, run, sql
+from tests.support.servers import MariaDb
 from tests.support.waiting import wait_for
 
 on_servers = pytest.mark.parametrize("books", SERVERS, indirect=True)
@@ -241,6 +242,30 @@ def test_a_sequence_that_is_behind_its_table_is_found_and_the_printed_statement_
     assert ["tallymq_messages_id_seq" in each.problem for each in of_check(url, "sequences")] == [True]
     run(books, sql(*(each.fix for each in of_check(books.url(), "sequences"))))
     assert of_check(books.url(), "sequences") == []
+
+
+@pytest.mark.soak
+@pytest.mark.needs_mariadb
+def test_a_galera_member_that_does_not_wait_for_the_others_is_found():
+    """Debian's MariaDB comes with Galera's library."""
+    listeners = f"gmcast.listen_addr=tcp://127.0.0.1:{free_port()};ist.recv_addr=127.0.0.1:{free_port()}"
+    galera = (
+        "--wsrep-on",
+        "--wsrep-provider=/usr/lib/galera/libgalera_smm.so",
+        f"--wsrep-provider-options={listeners};gcache.size=16M",
+        "--wsrep-cluster-address=gcomm://",
+        "--wsrep-node-address=127.0.0.1",
+        "--binlog-format=ROW",
+    )
+    with MariaDb(*galera) as server:
+        books = adapters.mariadb_bank(server)
+        wait_for("the member", lambda: books.ask("SHOW STATUS LIKE 'wsrep_ready'") == [("wsrep_ready", "ON")])
+        books.prepare()
+        (found,) = examine(books.url())
+        assert found.check == "order"
+        assert "wsrep_sync_wait = 7" in found.fix
+        books.do("SET GLOBAL wsrep_sync_wait = 7")
+        assert examine(books.url()) == []
 
 
 @pytest.mark.parametrize(("level", "checks"), [("FULL", []), ("NORMAL", []), ("OFF", ["durability"])])

@@ -1,13 +1,17 @@
 """An inbox or a table of markers that an administrator has partitioned applies nothing twice, and skips nothing."""
 
 import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.orm import sessionmaker
 
 from tallymq import ConfigurationError, Tally
 from tallymq._db import txn_table
 from tallymq._db.keys import InsertSkipped, require_key
 from tallymq._inbox.claim import InboxClaim
+from tallymq.celery import InboxTask
 from tallymq.databases.schema import PRIMARY_KEYS
 from tests.support.sdk import adapters
+from tests.support.sdk.celery import Shop
 from tests.support.sdk.checks import SERVERS, run
 
 COLUMNS = {
@@ -95,3 +99,22 @@ def test_a_unique_index_is_as_good_as_the_primary_key(books):
 def test_a_table_that_is_out_of_sight_is_not_refused(books):
     books.do("DROP TABLE tallymq_inbox")
     assert run(books, require_key(books.dialect, "tallymq_inbox")) is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("books", SERVERS[1:], indirect=True)
+def test_an_inbox_task_of_celery_runs_only_once_the_key_is_right(books, memory_broker):
+    engine = create_engine(books.url("pymysql"))
+    with_time_in_key(books, "tallymq_inbox")
+    calls = []
+    with Tally(memory_broker.url, group="shop", checker=engine) as tally:
+        shop = Shop(memory_broker, tally, sessionmaker(engine))
+        with shop.app, shop.connection:
+            shop.app.task(lambda: calls.append("ran"), name="pay", base=InboxTask, shared=False).delay()
+            message = shop.take()
+            shop.run(message)
+            assert calls == []
+            books.prepare()
+            shop.run(message)
+            assert calls == ["ran"]
+    engine.dispose()

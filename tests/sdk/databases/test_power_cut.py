@@ -4,16 +4,18 @@ import contextlib
 import sqlite3
 
 import pytest
-from sqlalchemy import event
+from sqlalchemy import event, text
 
 from tallymq._db import txn_table
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.durability import unsynced_file
 from tallymq._db.sources import source_of
 from tallymq._inbox.inbox import Inbox
+from tallymq.celery import InboxTask
 from tests.support.filesystem import LoopFileSystem
 from tests.support.sdk import adapters
 from tests.support.sdk.adapters import delivered, done, entered
+from tests.support.sdk.celery import Shop
 
 ADAPTERS = ["sqlite3", "aiosqlite", "sqlalchemy-session-pysqlite", "sqlalchemy-asyncsession-aiosqlite"]
 ID = "1" * 32
@@ -73,6 +75,26 @@ async def test_a_handlers_credit_survives(name, bank, disk):
     await done(inbox.handle([delivered(100, token=1)], lambda db: kit.run(db, adapters.ADD + "100")))
     disk.cut_power()
     await done(inbox.close())
+    await kit.close()
+    remount(disk)
+    assert bank.balance() == 1_100
+
+
+@on_own_disk
+@pytest.mark.long
+async def test_the_credit_of_celerys_inbox_task_survives(bank, disk, memory_broker):
+    kit = await kit_of("sqlalchemy-session-pysqlite", bank)
+    with kit.client(memory_broker.url, group="bank", checker=kit.where) as tally:
+        shop = Shop(memory_broker, tally, kit.sessions)
+        with shop.app, shop.connection:
+
+            @shop.app.task(base=InboxTask, bind=True, shared=False)
+            def credit(task):
+                task.db.execute(text(adapters.ADD + "100"))
+
+            credit.delay()
+            shop.run(shop.take())
+            disk.cut_power()
     await kit.close()
     remount(disk)
     assert bank.balance() == 1_100
