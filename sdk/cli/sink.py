@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -17,6 +17,9 @@ from tallymq.cli.listening import listening
 from tallymq.cli.relay import listen_option, logging_to_stderr
 from tallymq.cli.slips import warn_of_slips
 from tallymq.cli.values import duration, valid_text
+
+if TYPE_CHECKING:
+    from tallymq.sink.readings import ValueOptions
 
 
 class _FieldUnit(click.Choice):  # type: ignore[type-arg]  # older versions of click have no type parameter
@@ -115,12 +118,9 @@ def sink(
     """
     exit_on_sigterm()
     from tallymq._db.urls import is_url
-    from tallymq.proto.timestamps import zone_named
     from tallymq.relay.database import Database
     from tallymq.sink.drivers import driver_of, without_driver
-    from tallymq.sink.fields import key_of
     from tallymq.sink.handler import Sink, logged_cause
-    from tallymq.sink.readings import ValueOptions
     from tallymq.sink.running import check, run_sink
     from tallymq.sink.targets import Statements, Table
 
@@ -130,13 +130,8 @@ def sink(
         raise click.UsageError("Give either --sql or --into.")
     if columns and not into:
         raise click.UsageError("--columns goes with --into.")
-    zone = None if time_zone is None else zone_named(time_zone)
-    if time_zone is not None and zone is None:
-        raise click.UsageError(f"--time-zone: {time_zone!r} is not the name of a zone, such as Europe/Berlin or UTC.")
+    values = _value_options(time_zone, time_unit, base64, reading)
     warn_of_slips(run.printer, f"Group {group} on {topic}", options)
-    units = {key_of(field): unit for field, unit in time_unit}
-    encoded = frozenset(map(key_of, base64))
-    values = ValueOptions(zone, units, encoded, reading or "portable", assumes_utc=reading == "portable")
     with usage_errors(), listening(listen_http) as listener:
         read_url = url_reader(urls)
         database = Database(lambda: without_driver(read_url()))
@@ -157,6 +152,22 @@ def sink(
             logging.getLogger("psycopg").addFilter(_is_informative)
             client.consumer(topic, group=group, ordered="key", lease_s=lease / 1000, **options)(handler.apply)
             run_sink(client, database, handler, listener)
+
+
+def _value_options(
+    time_zone: str | None, time_unit: Sequence[tuple[str, str]], base64: Sequence[str], reading: str | None
+) -> ValueOptions:
+    """Return what the options say about the meaning of values. Raises UsageError."""
+    from tallymq.proto.timestamps import zone_named
+    from tallymq.sink.fields import key_of
+    from tallymq.sink.readings import ValueOptions
+
+    zone = None if time_zone is None else zone_named(time_zone)
+    if time_zone is not None and zone is None:
+        raise click.UsageError(f"--time-zone: {time_zone!r} is not the name of a zone, such as Europe/Berlin or UTC.")
+    units = {key_of(field): unit for field, unit in time_unit}
+    encoded = frozenset(map(key_of, base64))
+    return ValueOptions(zone, units, encoded, reading or "portable", assumes_utc=reading == "portable")
 
 
 def _is_informative(record: logging.LogRecord) -> bool:

@@ -110,7 +110,12 @@ def test_an_inbox_task_of_celery_runs_only_once_the_key_is_right(books, memory_b
     with Tally(memory_broker.url, group="shop", checker=engine) as tally:
         shop = Shop(memory_broker, tally, sessionmaker(engine))
         with shop.app, shop.connection:
-            shop.app.task(lambda: calls.append("ran"), name="pay", base=InboxTask, shared=False).delay()
+
+            @shop.app.task(base=InboxTask, shared=False)
+            def pay():
+                calls.append("ran")
+
+            pay.delay()
             message = shop.take()
             shop.run(message)
             assert calls == []
