@@ -51,8 +51,9 @@ def expect_all_commands_to_work(run: Tallymq, monkeypatch: pytest.MonkeyPatch) -
     assert {each["node"] for each in run("node", "list").data if each["answers"]} >= {"node-1", "node-2", "node-3"}
     for line in (
         *("cluster health", "cluster status", "shard list", "shard show 1", "node show node-2", "transaction list"),
-        *("operation list", f"group dead-letters {topic} {topic}", f"group delete {topic} --yes"),
-        *(f"topic show {topic}", f"topic delete {topic} --yes"),
+        *("operation list", f"group dead-letters {topic} {topic}", f"topic show {topic}"),
+        # A forwarded consumer polls, so its group counts as reading the topic for some seconds more.
+        *(f"topic delete {topic} --yes", f"group delete {topic} --yes"),
     ):
         done = run(*line.split())
         assert (line, done.code, len(done.err.splitlines()) <= 1) == (line, 0, True), done

@@ -190,6 +190,13 @@ def test_a_group_is_watched_paused_limited_reset_and_deleted(console, api):
     expect(lag).to_contain_text("10")
     console.check("group")
 
+    def is_unread():
+        try:
+            return api.call("POST /topics/events/groups/billing/leave", dry_run=True)
+        except AssertionError:
+            return None
+
+    wait_for("the group's last poll to be forgotten", is_unread)
     console.click("Delete")
     console.shows("10 unfinished messages")
     console.fill(confirm="billing")

@@ -45,9 +45,10 @@ class Visitors:
                 persist(admin.create_tenant, f"tenant-{number}", stored_bytes=1 << 30)
                 leave.callback(persist, admin.delete_tenant, f"tenant-{number}")
             leave.callback(persist, admin.delete_user, full)
-            leave.callback(persist, admin.delete_topic, full)
             for group in groups:
                 leave.callback(persist, admin.delete_group, group)
+            # This runs first, because a group that has just polled an existing topic cannot be deleted.
+            leave.callback(persist, admin.delete_topic, full)
             admin.create_user(full, key)
             grants = [Grant("publish", "topic", full), Grant("consume", "topic", full)]
             grants += [Grant("consume", "consumer_group", f"{full}.*"), Grant("decide", "producer_group", full)]

@@ -12,7 +12,7 @@ from tallymq.raftlog.errors import NotLeader
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
-from tallymq.txn.model.commands import LeasedRange, NegativeAcknowledge, Publish
+from tallymq.txn.model.commands import DeleteGroup, LeasedRange, NegativeAcknowledge, Publish
 from tests.simulator.calls import Answer, Answered, Call, Script, Sleep
 from tests.simulator.producers import PRINCIPAL, PRODUCER_GROUP, Place, Producer
 from tests.workloads import history
@@ -76,7 +76,11 @@ class AdminClient(Producer):
 
     def _consume(self) -> Generator[Sleep | Call, Answer | None, None]:
         """Fetch messages without acknowledging them, or occasionally delete the group."""
-        if self.chance.random() < 0.2:
+        chance = self.chance.random()
+        if chance < 0.15:
+            # Skip the check for consumers, as if they had returned just after it.
+            yield from self.submit(METADATA_SHARD, DeleteGroup(GROUP), tries=1)
+        elif chance < 0.2:
             gone = admin_pb2.DeleteGroupRequest(name=GROUP)
             yield from self._ask(METADATA_SHARD, lambda service: service.admin.delete_group(gone, Principal()))
         else:

@@ -15,6 +15,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
 from tallymq.relay.metrics import METRICS as RELAY_METRICS
 from tallymq.sagas.metrics import METRICS as SAGA_METRICS
+from tallymq.service.core.consume import consumers
 from tallymq.service.features.webhooks import metrics as webhook_metrics
 from tallymq.sink.metrics import METRICS as SINK_METRICS
 from tests.support.service.checks import DAY_MS, Clock, Producer, prepare
@@ -68,7 +69,8 @@ async def test_undelivered_decisions_alert_until_they_are_delivered(instant: Run
     await until(lambda: not holding(instant))
 
 
-async def test_a_lagging_group_alerts_until_it_catches_up(instant: Running) -> None:
+async def test_a_lagging_group_alerts_until_it_catches_up(instant: Running, monkeypatch) -> None:
+    monkeypatch.setattr(consumers, "POLLER_LIVE_S", 0)
     clock, lags = Clock(instant), instant.node.parts.monitors.group_lags
     await instant.create_topic(queue_count=2)
     for queue in range(2):

@@ -383,6 +383,8 @@ async def test_only_shards_with_state_of_a_deleted_group_are_polled_again(spread
     request = admin_pb2.DeleteGroupRequest(name=GROUP.name)
     deleting = asyncio.ensure_future(spread.admin.DeleteGroup(request, timeout=SECONDS))
     for _ in (1, AWAY):
+        answers(other, await asked(other, "group_positions"), ([], None))
+    for _ in (1, AWAY):
         query = await asked(other, "has_left")
         answers(other, query, query.shard == AWAY)
     for is_left in (True, False):

@@ -14,7 +14,7 @@ from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.quotas import charges, storage
-from tallymq.txn.model.commands import Decide, Decision, Prepare, StoreCopies
+from tallymq.txn.model.commands import Decide, Decision, DeleteGroup, Prepare, StoreCopies
 from tallymq.txn.model.mirror import Copy, Origin
 from tallymq.txn.model.types import Batch, Identity, Participant
 from tallymq.txn.model.versions import machine_version
@@ -225,7 +225,9 @@ async def test_no_way_of_creating_a_group_passes_the_quota(instant, acme, leads_
         await exceeded(instant.admin.PutGroup(admin_pb2.PutGroupRequest(name="acme/more")))
         await exceeded(instant.admin.UpdateGroup(admin_pb2.UpdateGroupRequest(name="acme/more", create=True)))
         await exceeded(instant.messaging.JoinGroup(pb.JoinGroupRequest(consumer_group="acme/more", topic="acme/wide")))
-        await instant.admin.DeleteGroup(admin_pb2.DeleteGroupRequest(name=created[0]))
+        # The group has just polled, so an operator could not delete it yet.
+        await instant.host.shards[0].propose(DeleteGroup(created[0]))
+        await until(lambda: usage(instant).groups == 1)
         await fetch("acme/more")
 
 
