@@ -90,6 +90,10 @@ class OpenTransactions:
         """Return the transaction that takes messages on this connection."""
         return self._by_connection.get(id(unwrapped(connection)))
 
+    def takes_messages(self, connection: object) -> bool:
+        """Return whether the connection has an open block or handler, or is a bound session."""
+        return self.of(connection) is not None or self.binding_of(connection) is not None
+
     @contextmanager
     def publishing(self, connection: object) -> Iterator[None]:
         """Wrap a publish. If it raises, the transaction cannot commit, unless a rollback withdraws the failure."""

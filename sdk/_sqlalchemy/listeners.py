@@ -59,7 +59,7 @@ class CommitListeners:
         self._guard = guard
         self.have_run = False
         self._last_run: _Run | None = None
-        self._run_at_checkpoint = self._last_run
+        self._run_at_checkpoint: _Run | None = None
         self._loaded: weakref.WeakKeyDictionary[InstanceState[Any], dict[str, object]] = weakref.WeakKeyDictionary()
         """The attributes that each object had loaded at the application's commits."""
 

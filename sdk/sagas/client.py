@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol, TypeVar
 
 from tallymq._base.flows import Flow
@@ -19,10 +19,23 @@ from tallymq.exceptions import ConfigurationError
 Result = TypeVar("Result")
 
 
+class Transactions(Protocol):
+    """The open transactions of a client: see `OpenTransactions`."""
+
+    def publishing(self, connection: object) -> AbstractContextManager[None]:
+        """Wrap a publish, whose failure keeps the transaction from committing."""
+
+    def takes_messages(self, connection: object) -> bool:
+        """Return whether the connection has an open block or handler, or is a bound session."""
+
+
 class Client(Protocol):
     """A `Tally` or an `AsyncTally`."""
 
     settings: Settings
+
+    @property
+    def _transactions(self) -> Transactions: ...
 
     def _require_checker(self, what: str) -> None: ...
 

@@ -203,7 +203,7 @@ class AsyncSaga(BaseSaga):
                 started = await flows.run_async(flow)
             except Exception:
                 # A transaction that still takes messages has recorded the failure, where a savepoint can withdraw it.
-                if client._transactions.of(connection) or client._transactions.binding_of(connection):
+                if client._transactions.takes_messages(connection):
                     awaited()
                 raise
             awaited()
