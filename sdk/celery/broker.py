@@ -162,7 +162,7 @@ class Broker:
         # A task may pass its headers on to another.
         is_inbox_task = marked is not None and payload["headers"].get("task", marked) == marked
         # A program's own `Transactional` need not record failures.
-        with getattr(database, "publishing", nullcontext)():
+        with getattr(database, "_publishing", nullcontext)():
             for sent, (topic, is_broadcast) in enumerate(topics):
                 try:
                     if database is None:

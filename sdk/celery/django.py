@@ -48,7 +48,7 @@ class Django:
         ]
         return bool(aliases) and (alias() in aliases or not is_in_commit_hook())
 
-    def publishing(self) -> AbstractContextManager[None]:
+    def _publishing(self) -> AbstractContextManager[None]:
         """Wrap the sending of a task. If that raises, the open transaction cannot commit."""
         return publishing(connections[alias()])
 

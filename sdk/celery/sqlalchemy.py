@@ -174,7 +174,7 @@ class Sessions:
         """Return whether the caller has a transaction that carries tasks."""
         return bool(self._candidates())
 
-    def publishing(self) -> AbstractContextManager[None]:
+    def _publishing(self) -> AbstractContextManager[None]:
         """Wrap the sending of a task. If that raises, the session that the task joins by default cannot commit."""
         _candidates, default = self._choices()
         return self._tally._transactions.publishing(default.session())
