@@ -1,4 +1,4 @@
-"""The public surface of each release may only grow."""
+"""The public surface of the last release stays, except for the breaks that the changelog names."""
 
 import enum
 import json
@@ -11,8 +11,9 @@ import click
 import msgspec
 import pytest
 
+from tests.compatibility.breaks import PROGRAMS, SURFACE, upgrading_steps
 from tests.compatibility.comparison import breaks
-from tests.compatibility.releases import cases, recording_id, recordings, run_python
+from tests.compatibility.releases import cases, recordings, run_python
 from tests.compatibility.schemas import schema_facts
 from tests.compatibility.surface_declared import command, python_object
 from tests.compatibility.surface_observed import json_shape, metrics
@@ -36,11 +37,17 @@ def current(tmp_path_factory):
     return load(output)
 
 
-@pytest.mark.parametrize("recording", SURFACES, ids=recording_id)
 @pytest.mark.long
-def test_everything_that_a_release_offered_is_still_there(recording, current):
-    found = breaks(load(recording), current)
-    assert not found, "\n".join(found)
+def test_everything_that_a_release_offered_is_still_there(current):
+    released = load(SURFACES[-1])
+    broken = {name: found for name, fact in released.items() if (found := breaks({name: fact}, current))}
+    assert [broken[name] for name in broken.keys() - SURFACE] == []
+    assert SURFACE.keys() - broken == set()
+
+
+def test_each_intended_break_has_its_step_in_the_changelog():
+    steps = [*SURFACE.values(), *(program.step for program in PROGRAMS)]
+    assert [step for step in steps if step not in upgrading_steps()] == []
 
 
 def test_every_release_is_recorded():
