@@ -3,7 +3,8 @@
 import grpc
 import pytest
 
-from tallymq import FilterConflict, GroupInUse, OutcomeUnknown, Tally, Unavailable
+from tallymq import FilterConflict, OutcomeUnknown, Tally, Unavailable
+from tallymq.exceptions import GroupInUse
 from tallymq.proto import broker_pb2, broker_pb2_grpc
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster
