@@ -146,5 +146,10 @@ def redrive_request(fields: Mapping[str, Any], *, skip_overtaken: bool, include_
     return pb.RedriveDeadLettersRequest(**fields, include_overtaken=include_overtaken)
 
 
+def discard_request(fields: Mapping[str, Any]) -> Request:
+    """Return a deletion's request."""
+    return pb.DiscardDeadLettersRequest(**fields)
+
+
 def _flagged(reply: pb.HandledDeadLetters) -> int:
     return len(reply.overtaken_ids) + len(reply.maybe_overtaken_ids)

@@ -9,7 +9,7 @@ from typing import Any, Literal
 import click
 
 from tallymq._base.compression import plain_body
-from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk, redrive_request
+from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk, discard_request, redrive_request
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.cli.command import Group, Run, confirm, parameters, pass_run, yes_option
 from tallymq.cli.delayed import LISTED_MAX
@@ -18,7 +18,6 @@ from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.record import letter_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
-from tallymq.proto import admin_pb2 as pb
 
 SHOWN_CHARACTERS = 60
 PROGRESS_S = 5.0
@@ -251,7 +250,7 @@ class _Removal:
 
     def _request(self, fields: dict[str, Any]) -> Request:
         if self._done == "deleted":
-            return pb.DiscardDeadLettersRequest(**fields)
+            return discard_request(fields)
         return redrive_request(fields, skip_overtaken=self.skip_overtaken, include_overtaken=self.include_overtaken)
 
     def _stopped(self) -> str:
