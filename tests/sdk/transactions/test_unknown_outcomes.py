@@ -271,7 +271,7 @@ def test_a_check_that_comes_while_the_transaction_is_open_is_answered_without_th
         assert wait_decided(cluster, topic).state == COMMITTED
 
 
-def test_the_markers_are_the_last_statement_before_the_commit(cluster: Cluster, topic: str, bank: Bank) -> None:
+def test_the_markers_are_the_last_write_before_the_commit(cluster: Cluster, topic: str, bank: Bank) -> None:
     path: Path = bank("lilei")
     said: list[str] = []
     with Tally(cluster.url, group="last", checker=f"sqlite:///{path}") as tally:  # noqa: SIM117
@@ -280,8 +280,12 @@ def test_the_markers_are_the_last_statement_before_the_commit(cluster: Cluster, 
             with tally.transaction(connection) as tx:
                 tx.publish(topic, b"published first")
                 connection.execute("UPDATE account SET balance = balance - 100")
-    assert [sql.split()[0] for sql in said] == ["BEGIN", "SAVEPOINT", "UPDATE", "RELEASE", "PRAGMA", "INSERT", "COMMIT"]
-    assert "tallymq_txn" in said[-2]
+    # SQLite reports the parts of a statement as comments.
+    said = [sql for sql in said if not sql.startswith("--")]
+    verbs = [sql.split()[0] for sql in said]
+    assert verbs == ["BEGIN", "SAVEPOINT", "UPDATE", "RELEASE", "PRAGMA", "INSERT", "SELECT", "COMMIT"]
+    assert "tallymq_txn" in said[-3]
+    assert "pragma_synchronous" in said[-2]
 
 
 @pytest.mark.parametrize("answer", ["came", "was lost"])
