@@ -129,7 +129,7 @@ class ForwardingBroker:
         self.filter_holds = FilterHolds(
             call.bind(FilterClaims.claim_filter),
             call.bind(FilterClaims.hold_filter),
-            partial(call, FilterClaims.release_filter),
+            call.bind(FilterClaims.release_filter),
             pools,
         )
         self.handler_watches = HandlerWatches(call.bind(Messaging.watch_handler))

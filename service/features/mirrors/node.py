@@ -21,7 +21,7 @@ def build(node: Node) -> Loops:
     async def grow(topic: str, queue_count: int) -> None:
         await forwarding.call(TopicAdmin.update_topic, SYSTEM, topic, TopicChanges(queue_count=queue_count))
 
-    copy_filter = partial(forwarding.call, FilterClaims.copy_filter, SYSTEM)
+    copy_filter = partial(forwarding.call.bind(FilterClaims.copy_filter), SYSTEM)
     runner = MirrorRunner(node.cluster, node.admission, node.secrets, GrpcLink, grow, copy_filter)
     admin = MirrorAdmin(node.cluster, runner, node.broker.call, lambda name: forwarding.at(name).using(OPERATIONS))
     for handlers in (admin, MirrorSource(node.cluster, node.authorizer, node.core.draining)):
