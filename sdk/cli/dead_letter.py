@@ -190,6 +190,10 @@ class _Removal:
             if not self.dry_run:
                 self._run.printer.say(self._stopped())
             raise
+        self._report(count)
+
+    def _report(self, count: int) -> None:
+        """Print the result. Raises Failure if a dead letter was not found, or has stayed unasked."""
         left_out = sum(walk.left_out for walk in self._walks)
         item: dict[str, object] = {"group": self.group, "topic": self.topic, self._done: count, "dry_run": self.dry_run}
         if self._done == "redriven":

@@ -6,7 +6,7 @@ The release's own tests of its pages judge them. They run in a copy of the relea
 import shutil
 import subprocess
 import sys
-from xml.etree import ElementTree
+from xml.etree import ElementTree as ET
 
 import pytest
 
@@ -61,7 +61,7 @@ def failures_of(copy, arguments, report):
     environment = python_environment({}) | {"PYTHONPATH": "", "TALLYMQ_NO_SKIPS": "1"}
     ran = subprocess.run(command, cwd=copy, env=environment, capture_output=True, text=True, timeout=RUN_S, check=False)
     assert ran.returncode in {pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED}, ran.stdout + ran.stderr
-    cases = list(ElementTree.parse(report).iter("testcase"))
+    cases = list(ET.parse(report).iter("testcase"))
     failed = [case for case in cases if {"failure", "error"} & {part.tag for part in case}]
     return {case.get("name"): "".join(case.itertext()) for case in failed}, {case.get("name") for case in cases}
 

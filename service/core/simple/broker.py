@@ -266,9 +266,9 @@ class SimpleBroker:
     ) -> list[Received]:
         """Lease up to `max_messages` (default 1) from any shards, waiting up to `wait_ms` for the first.
 
-        Together they stay below 4 MiB. `tags` and `where` state the group's filter. If the lease expires, a message gets
-        its attempt back and becomes a suspect. `no_backoff` is for protocols in which an expiry reports a failure: it
-        then uses the attempt, and the message is due again at once.
+        Together they stay below 4 MiB. `tags` and `where` state the group's filter. If the lease expires, a message
+        gets its attempt back and becomes a suspect. `no_backoff` is for protocols in which an expiry reports a failure:
+        it then uses the attempt, and the message is due again at once.
         A suspect is returned alone and with its attempt begun, unless `manual_attempts` leaves that to the caller.
         On a key-ordered topic, up to `max_per_key` (default 1) messages have the same key, and those are in order.
         """

@@ -234,8 +234,8 @@ async def test_4_8_2_a_leaving_member_gives_its_messages_to_another(world):
 async def test_subscriptions_follow_topics_that_are_created_and_deleted(world):
     listeners = [await world.subscriber("new/a"), await world.subscriber("#"), await world.subscriber("new/#", at=1)]
     # A catch-all would acknowledge a message that the new topic then hides.
-    for front in (0, 1):
-        assert await (await world.connect(at=front)).publish("new/a") == Reason.TOPIC_NAME_INVALID
+    for at in (0, 1):
+        assert await (await world.connect(at=at)).publish("new/a") == Reason.TOPIC_NAME_INVALID
     for payload in (b"first", b"second"):
         await world.admin.topics.create_topic(SYSTEM, "new")
         await world.send("new/a", payload)
