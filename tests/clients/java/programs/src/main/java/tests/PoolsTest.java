@@ -76,7 +76,7 @@ class PoolsTest {
     static class Hanging extends ListenerTest.Recording {
         final CompletableFuture<Boolean> woken = new CompletableFuture<>();
 
-        @TallyListener(topic = "${topic}", timeout = "500ms")
+        @TallyListener(topic = "${topic}", group = "hanging", timeout = "500ms")
         void receive(Delivery delivery) {
             db.update("INSERT INTO " + delivery.topic() + " VALUES (?)", delivery.attempt());
             if (delivery.attempt() == 1) {
