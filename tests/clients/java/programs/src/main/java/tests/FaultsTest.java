@@ -325,7 +325,7 @@ class FaultsTest {
 
     @AnyPlatform
     @Test
-    void anOutageInAnotherTransactionOfTheHandlerUsesNoAttempt() throws Exception {
+    void anOutageOutsideTheHandlersTransactionUsesNoAttempt() throws Exception {
         var isDown = new AtomicBoolean(true);
         try (App app = new App().start();
                 TallyClient client = builder(app).build();
@@ -335,7 +335,7 @@ class FaultsTest {
                         .build()) {
             client.listen(Subscription.to(app.name), (connection, delivery) -> {
                 if (isDown.getAndSet(false)) {
-                    other.transact(second -> other.publish(app.message("B")));
+                    other.sendWithoutTransaction(app.message("B"));
                 }
                 seen.add(delivery.attempt());
             });
