@@ -77,15 +77,16 @@ class Hub:
             quota = stack.enter_context(self.core.connections.stream(principal, f"mqtt {login.client_id}"))
             await quota.try_admit()
             quota.check()
-            previous, self._latest[name] = self._latest.get(name), (session, closed)
             self.sessions[session.number] = session
             stack.callback(self._leave, session, closed)
+            if principal.name or name in self._latest:
+                # A caller that is refused must end no session. All anonymous callers have one name, on any host.
+                await self._update_access(session, principal)
+            previous, self._latest[name] = self._latest.get(name), (session, closed)
             if previous is not None:
                 # Let it save its last progress, so that nothing is delivered twice.
                 previous[0].end(Refused(Error.SESSION_TAKEN_OVER))
                 await wait_up_to(CLOSE_S, previous[1].wait())
-            if principal.name:
-                await self._update_access(session, principal)
             await session.open()
             if principal.expires_ms:
                 left_s, expired = (

@@ -485,3 +485,14 @@ async def test_a_shared_group_leaves_its_topic_once_it_has_no_member_and_then_re
     member = await world.subscriber("$share/g/t/a")
     await world.send("t/a", b"new")
     assert await member.payloads(1) == [b"new"]
+
+
+async def test_a_refused_client_on_another_host_takes_over_no_session(world, monkeypatch):
+    local = await world.subscriber("t/a", "device")
+
+    async def from_another_host(*_):
+        return Principal(is_public=True)
+
+    monkeypatch.setattr(world.core.authenticator, "authenticate", from_another_host)
+    assert (await world.connect("device")).reason == Reason.NOT_AUTHORIZED
+    assert await local.publish("t/b") == 0
