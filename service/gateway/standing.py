@@ -21,11 +21,15 @@ KNOWN_MAX = 10_000
 
 
 class RemoteStanding:
-    """`ask` runs `get_auth_status` on a node."""
+    """`ask` runs `get_auth_status` on a node. `check` makes a call that a node refuses if it requires an identity."""
 
-    def __init__(self, ask: Callable[[Principal], Awaitable[AuthStatus]]) -> None:
+    def __init__(
+        self, ask: Callable[[Principal], Awaitable[AuthStatus]], check: Callable[[Principal], Awaitable[object]]
+    ) -> None:
         self._ask = ask
-        self._is_enforcing = False
+        self._check = check
+        self._needs_identity = False
+        """The nodes treat all anonymous callers of one gateway alike, whatever their hosts."""
         self._asked_s = OrderedDict[str, float]()
         self._administrators: set[str] = set()
         self._tasks = Tasks()
@@ -42,26 +46,35 @@ class RemoteStanding:
             self._asked_s.move_to_end(name)
             if len(self._asked_s) > KNOWN_MAX:
                 self._administrators.discard(self._asked_s.popitem(last=False)[0])
-            self._tasks.start(self._learn(principal))
-        return not name and self._is_enforcing
+            self._tasks.start(self._learn(principal) if name else self._learn_of_anonymous(principal))
+        return not name and self._needs_identity
 
     async def admit(self, principal: Principal) -> None:
         """See `Standing`. Only a node's answer rejects a caller, so a change of the mode takes effect at once."""
         if self.turns_away(principal):
-            self._is_enforcing = (await self._ask(principal)).mode is AuthMode.ENFORCING
+            await self._check(principal)
+            self._needs_identity = False
 
     def is_administrator(self, name: str) -> bool:
         """See `Standing`."""
         return name in self._administrators
 
+    async def _learn_of_anonymous(self, principal: Principal) -> None:
+        try:
+            with deadline(None):
+                await self._check(principal)
+        except Refused as refused:
+            self._needs_identity |= refused.name == Error.UNAUTHENTICATED
+        else:
+            self._needs_identity = False
+
     async def _learn(self, principal: Principal) -> None:
         try:
             with deadline(None):
                 status = await self._ask(principal)
-        except Refused as refused:
-            self._is_enforcing |= not principal.name and refused.name == Error.UNAUTHENTICATED
+        except Refused:
             return
-        self._is_enforcing = status.mode is AuthMode.ENFORCING
+        self._needs_identity |= status.mode is AuthMode.ENFORCING
         if administers_cluster(principal.name, status.grants):
             self._administrators.add(principal.name)
         else:

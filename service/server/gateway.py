@@ -63,7 +63,8 @@ class Gateway:
         self._directory.revoked.subscribe(self._links.revoke)
         self._sessions = ClientSessions(settings.node, self._rpc)
         self._standing = RemoteStanding(
-            lambda principal: cast("Core", self.core).forwarding.call(AccessAdmin.get_auth_status, principal)
+            lambda principal: cast("Core", self.core).forwarding.call(AccessAdmin.get_auth_status, principal),
+            lambda principal: cast("Core", self.core).forwarding.route(principal),
         )
         self._pools = Pools(self._standing.is_administrator, settings.request_bytes_max)
         self._components = Components()

@@ -220,6 +220,13 @@ class Authorizer:
             return self.policy.users[found[0]].id
         return deletions.id_of_name(reading(view), tenant_subject(principal.name), principal.name)
 
+    def needs_identity(self, principal: Principal) -> bool:
+        """Return whether an anonymous caller from the principal's host gets at most the nodes' status."""
+        return self.policy.mode is AuthMode.ENFORCING or self._is_distrusted(principal)
+
+    def _is_distrusted(self, principal: Principal) -> bool:
+        return self.policy.mode is AuthMode.OFF and principal.is_public and not self._trusts_network
+
     def shows(self, principal: Principal, kind: Kind, name: str = "") -> bool:
         """Return whether a list or a status may tell the principal of a resource."""
         return self.allows(principal, Action.DESCRIBE, Resource(kind, name))
@@ -239,8 +246,7 @@ class Authorizer:
         mode = self.policy.mode
         if mode is AuthMode.ENFORCING or (mode is AuthMode.AUDIT_ONLY and action is Action.MANAGE_ACCESS):
             return self.missing_grant(principal, action, resource)
-        is_distrusted = mode is AuthMode.OFF and principal.is_public and not self._trusts_network
-        if is_distrusted and (denial := self._denial_of_other_host(principal, action, resource)):
+        if self._is_distrusted(principal) and (denial := self._denial_of_other_host(principal, action, resource)):
             return denial
         if action not in _FOR_OPERATORS or self.policy.allows(principal.name, action, resource):
             return None

@@ -135,7 +135,7 @@ class ForwardingBroker:
         self.handler_watches = HandlerWatches(call.bind(Messaging.watch_handler))
         self.known_waits = KnownWaits(directory, metrics)
         self._identities = Identities(random)
-        self._described: set[tuple[str, str, str]] = set()
+        self._described: set[tuple[str, str, bool, str]] = set()
         """Principals with their credentials, each with a topic whose route a node has given it."""
         self._pollers: dict[object, Poller] = {}
         self.rotations = Rotations()
@@ -169,7 +169,7 @@ class ForwardingBroker:
         if found is None:
             # Only the metadata shard's leader can tell without waiting whether it was just created.
             found = next(iter((await self._route(METADATA_SHARD, principal, [name])).topics), None)
-        elif (principal.name, principal.credential, name) not in self._described:
+        elif (principal.name, principal.credential, principal.is_public, name) not in self._described:
             # A node must authorize the caller first, or the errors below would tell it which topics exist.
             await self._route(None, principal, [name])
         if found is None:
@@ -183,7 +183,7 @@ class ForwardingBroker:
         self.directory.learn(route)
         if len(self._described) >= DESCRIBED_MAX:
             self._described.clear()
-        self._described.update([(principal.name, principal.credential, name) for name in topics])
+        self._described.update([(principal.name, principal.credential, principal.is_public, name) for name in topics])
         return route
 
     # Produce

@@ -9,14 +9,14 @@ from typing import Protocol
 
 from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal
 from tallymq.service.core.access.policy import tenant_of
-from tallymq.txn.model.access import AuthMode, Grant
+from tallymq.txn.model.access import Grant
 
 
 class Standing(Protocol):
     """A node knows these from its policy, and a gateway asks a node."""
 
     def turns_away(self, principal: Principal) -> bool:
-        """Return whether the caller is anonymous although the cluster requires an identity."""
+        """Return whether the caller is anonymous although the cluster requires an identity of its host."""
 
     async def admit(self, principal: Principal) -> None:
         """Raise Refused UNAUTHENTICATED if so."""
@@ -38,7 +38,7 @@ class LocalStanding:
 
     def turns_away(self, principal: Principal) -> bool:
         """See `Standing`."""
-        return not principal.name and self._authorizer.policy.mode is AuthMode.ENFORCING
+        return not principal.name and self._authorizer.needs_identity(principal)
 
     async def admit(self, principal: Principal) -> None:
         """See `Standing`."""

@@ -9,9 +9,11 @@ from tallymq.service.core.access.policy import Policy
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.authenticator import Caller, certified_principal
 from tallymq.service.core.simple.model import Message
+from tallymq.service.gateway.standing import RemoteStanding
 from tallymq.txn.model.access import AccessKey, AuthMode, UserState
 from tests.support.service.access import ANONYMOUS, Secured, grants
 from tests.support.service.running import running
+from tests.support.waiting import until
 
 ELSEWHERE = Caller("192.0.2.1", is_tls=True)
 STRANGER = certified_principal(ELSEWHERE)
@@ -87,3 +89,25 @@ async def test_another_host_gets_the_status_until_grants_are_enforced(tmp_path):
         await served.enable()
         with pytest.raises(Refused, match=r"^UNAUTHENTICATED"):
             await served.admin.nodes.list_shards(STRANGER)
+
+
+@pytest.mark.parametrize("is_gateway", [False, True], ids=["node", "gateway"])
+async def test_the_fronts_turn_away_another_host_until_the_cluster_is_opened(instant, is_gateway):
+    served = Secured(instant)
+    remote = RemoteStanding(served.access.get_auth_status, served.core.forwarding.route)
+    standing = remote if is_gateway else served.core.standing
+    await until(lambda: standing.turns_away(STRANGER))
+    with pytest.raises(Refused, match=r"^UNAUTHENTICATED"):
+        await standing.admit(STRANGER)
+    await served.enable(AuthMode.AUDIT_ONLY)
+    await standing.admit(STRANGER)
+    assert not standing.turns_away(STRANGER)
+    remote.close()
+
+
+async def test_a_local_clients_lookup_does_not_tell_another_host_that_a_topic_exists(instant):
+    await instant.create_topic("orders")
+    forwarding = Secured(instant).core.forwarding
+    await forwarding.topic(ANONYMOUS, "orders")
+    with pytest.raises(Refused, match=r"^UNAUTHENTICATED"):
+        await forwarding.topic(STRANGER, "orders")
