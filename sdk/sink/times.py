@@ -32,7 +32,8 @@ _COUNT = re.compile(r"-?\d{1,25}(?:\.\d{1,18})?", re.ASCII)
 _COMPACT = re.compile(r"([1-9]\d{3}(?:0[1-9]|1[0-2])[0-3]\d)(\d{6})?", re.ASCII)
 _DIGITS_OF_MOMENT = re.compile(r"(?:19|20)\d\d(?:[01]\d[0-3]\d{7}\.\d+|\.?[0-3]\d\d)", re.ASCII)
 """A compact time with a fraction, or a year and its day."""
-_CLOCK_AND_OFFSET = re.compile(r"\d+:[\d:.]+ *(?:[A-Z]*[-+][\d:]+)?", re.ASCII)
+_CLOCK_AND_OFFSET = re.compile(r"\d+:[\d:.]+(?:[^-+\d]*[-+] *[\d:]+)?|(?:\+|\s-|GMT-|UTC-)[\d:]+", re.ASCII)
+"""Their digits are no part of the date. Words such as PM may stand between the two, and the offset may come first."""
 _DIGITS_OF_CLOCK = re.compile(r"(?:[01]\d|2[0-4])[0-5]\d(?P<seconds>[0-5]\d(?:\.\d+)?)?", re.ASCII)
 _SHARED_ABBREVIATIONS = {"CST": ("America/", "US/", "Canada/", "CST"), "IST": ("Asia/Jerusalem", "Israel")}
 """The zones in which these mean what PostgreSQL takes them for, and not China's or India's time."""
