@@ -2,7 +2,7 @@
 
 A redrive appends a dead letter to its queue. So the letter is *overtaken* if the group has handled a later message of
 its key, or will get one first: a message that is acknowledged, in flight or waiting. A later message does not count if
-the group filters or has skipped it, if it is not visible yet, or if it is a dead letter itself.
+an operator's filter excludes it, if the group has skipped it, if it is not visible yet, or if it is a dead letter.
 
 "Later" compares the *origins* of two messages: the positions at which they first became visible. A redrive gives a
 message a new offset, but not a new origin.
@@ -29,7 +29,7 @@ from tallymq.proto.broker_logic.filters import passes
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.group import present
-from tallymq.txn.consumption.group_options import filter_on
+from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter
 from tallymq.txn.consumption.growth import family_of
 from tallymq.txn.consumption.in_flight import entries_at, spanning
 from tallymq.txn.consumption.redrive import dead_bits
@@ -310,6 +310,7 @@ class _Consumption:
         # A group that consumes by offsets reads everything that it passes.
         self._cursor = cursor if cursor.offsets is not None else unhandled.under_filter(cursor, group)
         self._filter, self._is_mirrored = filter_on(group, topic), queues.queue(draft, queue).mirrored
+        self._is_consumers_filter = has_consumers_filter(group, topic)
         self._queue, self.group_number = queue, group.number
 
     def dead_bits(self, entry: QueueEntry) -> int:
@@ -332,7 +333,10 @@ class _Consumption:
             return Overtaken.YES
         if (records := self._queues.records(self._queue, entry.source.reference)) is None:
             return Overtaken.UNKNOWN
-        return Overtaken.YES if passes(records[record], *self._filter) else not_handled
+        if passes(records[record], *self._filter):
+            return Overtaken.YES
+        # A consumer that does not state another's filter gets every message, and nothing records which did.
+        return Overtaken.UNKNOWN if self._is_consumers_filter else not_handled
 
 
 def _is_in(ranges: unhandled.Ranges, offset: int) -> bool:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption import growth, unhandled
 from tallymq.txn.consumption.group import present
-from tallymq.txn.consumption.group_options import filter_on, is_paused
+from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter, is_paused
 from tallymq.txn.consumption.in_flight import Spanning, has_in_flight, overlapping, spanning
 from tallymq.txn.consumption.offsets import attempts_before
 from tallymq.txn.consumption.replay_epoch import epoch_at
@@ -131,6 +131,8 @@ class Position:
             return DeliveryStage.PASSED, "the group finished it here or at another site, where it may be a dead letter"
         if (passes := self._passes_filter(group)) is None:
             return DeliveryStage.PASSED, "the group acknowledged or filtered it"
+        if not passes and has_consumers_filter(group, self._topic):
+            return DeliveryStage.PASSED, "a consumer's filter does not match it, but one without it may have got it"
         if not passes:
             return DeliveryStage.FILTERED, "the group's filter does not match it"
         if any(queue.first_offset for _, queue in self._added_queues()):

@@ -71,6 +71,17 @@ def test_a_message_that_the_group_filters_does_not_overtake(tally):
     assert verdicts(tally, topic) == {"a": "no", "b": "yes"}
 
 
+def test_a_consumer_without_the_filter_of_another_may_have_handled_the_later_message(tally):
+    topic = new_topic(tally, order="key")
+    tally.publish(topic, "old", key="a", tag="wanted")
+    with tally.receive(topic, group=topic, tags="wanted") as messages:
+        next(messages).reject("down")
+    wait_dead(tally, topic, topic, 1)
+    tally.publish(topic, "new", key="a", tag="other")
+    assert verdicts(tally, topic) == {"a": "unknown"}
+    assert tally.admin.redrive_dead_letters(topic, topic) == 0
+
+
 def test_a_message_of_another_priority_overtakes(tally):
     topic = new_topic(tally, priority=True, queues=2)
     tally.publish(topic, "earlier", key="b", priority=9)

@@ -97,7 +97,8 @@ def test_a_changed_filter_proves_nothing_about_earlier_messages(receiver):
     receiver.create().send(1, tag="a")
     receiver.send(2, tag="b")
     receiver.consume(tags="a")
-    assert stages(receiver, "k1", "k2") == ["acknowledged", "filtered"]
+    assert stages(receiver, "k1", "k2") == ["acknowledged", "passed"]
+    assert "a consumer's filter" in delivery(receiver, "k2").detail
     receiver.admin.update_group(receiver.name, topic=receiver.name, tags="b")
     assert stages(receiver, "k1", "k2") == ["passed", "passed"]
     assert [delivery(receiver, key, inbox=receiver.inbox).inbox for key in ("k1", "k2")] == ["applied", "missing"]
@@ -295,7 +296,9 @@ def test_the_commands_and_the_timeline_agree_and_the_advice_runs(receiver, shop,
     assert f"{half.id} has that key, and is in doubt" in run("message", "find", name, "--key", "order-17").err
     half.commit()
     receiver.consume()
-    for group, options in (("picky", {"tags": "Paid"}), ("late", {"start_at": "latest"})):
+    receiver.admin.create_group("picky")
+    receiver.admin.update_group("picky", topic=name, tags="Paid")
+    for group, options in (("picky", {}), ("late", {"start_at": "latest"})):
         shop.consumer(name, group=group, **options)(lambda message: None)
     shop.start()
     wait_for("the groups", lambda: timeline() == {name: "dead_letter", "picky": "filtered", "late": "skipped"})
