@@ -37,7 +37,7 @@ def first_unread(view: View, queue: QueueInfo, start: int, until: int, read: ran
     """Return the offset of the first committed message from `start` to `until` that nobody has read, or else `until`.
 
     `read` are the offsets that readers without a group have had. A queue with groups has no such message, because the
-    groups hold what they have not finished. Neither does a mirror's copy count: it was published at another site.
+    groups hold what they have not finished. A mirror's copy counts as committed: it does not say how it was published.
     """
     draft = reading(view)
     queue_id = keys.queue_id_of(queue.topic_id, queue.queue)
@@ -45,7 +45,7 @@ def first_unread(view: View, queue: QueueInfo, start: int, until: int, read: ran
         return until
     for entry in takewhile(lambda each: each.first_offset < until, entries_at(draft, queue_id, start)):
         is_read = entry.first_offset in read and entry.first_offset + entry.count <= read.stop
-        if not (entry.source.is_plain or entry.source.origin is not None or is_read):
+        if not (entry.source.is_plain or is_read):
             return entry.first_offset
     return until
 

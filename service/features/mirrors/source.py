@@ -15,7 +15,6 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.read_marks import QueueId
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mirrors.model import (
     GROUPS_MAX,
@@ -103,9 +102,6 @@ class MirrorSource:
         await self._cluster.query_slice.pause()
         draft, stream = reading(shard.view), find_stream(shard, topic, request.queue)
         checkpoints, missed = mirror_stream.resume(draft, stream, request.checkpoints, shard.clock_ms)
-        for each in checkpoints.values():
-            # The target has stored everything before the checkpoints that it asks from.
-            self._cluster.read_marks.note(QueueId(topic.name, topic.topic_id, each.queue), 0, each.offset)
         spans = mirror_stream.spans_after(draft, stream, checkpoints, SPANS_MAX + 1)
         batches, passed = await self._load(shard, spans[:SPANS_MAX], request.record_bytes_max or PAGE_BYTES_MAX)
         for span in spans[:passed]:

@@ -6,6 +6,7 @@ from tallymq import AsyncTally
 from tallymq._cluster.health import examine
 from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.service.core.read_marks import PAUSE_MS_MAX, STEADY_MS, QueueId, ReadMarks
+from tallymq.txn.queries import lookup
 from tests.support.cli.answers import NOW_MS, well
 from tests.support.service.retention import SECONDS, TOPIC, first_offset, made, publish
 from tests.support.service.running import running
@@ -27,6 +28,11 @@ async def scan_after(node, days):
     await publish(node, "later")
     for retention in node.node.parts.shards.retention.values():
         await retention._scan()
+
+
+def stored(node):
+    queues = [lookup.queue(shard.view, TOPIC, 0) for shard in node.host.shards.values()]
+    return sum(each.next_offset for each in queues if each is not None)
 
 
 async def reported(node):
@@ -71,7 +77,7 @@ async def test_a_broadcast_reader_releases_only_what_it_has_read(instant, has_re
     assert first_offset(instant) == int(has_read)
 
 
-async def test_a_mirror_releases_it_and_does_not_keep_its_copy(tmp_path):
+async def test_with_a_mirror_each_site_keeps_it_until_it_has_a_receiver_or_a_limit(tmp_path):
     async with (
         running(tmp_path / "paris", instant=True, cluster="paris") as paris,
         running(tmp_path / "tokyo", instant=True, cluster="tokyo") as tokyo,
@@ -80,14 +86,17 @@ async def test_a_mirror_releases_it_and_does_not_keep_its_copy(tmp_path):
         await commit(paris)
         request = admin_pb2.CreateMirrorRequest(name="m", servers=[str(paris.node.address)], topics=[TOPIC])
         await tokyo.admin.CreateMirror(request, timeout=SECONDS)
-        cluster = paris.node.parts.cluster
-        queue = QueueId(TOPIC, cluster.topic(TOPIC).topic_id, 0)
-        while not cluster.read_marks.read(queue):
-            # The mirror's next read tells what it has stored.
+        for count in 1, 2:
+            # The mirror's second read tells the source that the first message is stored.
+            await until(lambda count=count: stored(tokyo) >= count)
             await publish(paris, "plain")
-            await until(lambda: cluster.read_marks.has_reader(queue))
         for node in paris, tokyo:
-            await scan_after(node, 8)
+            await scan_after(node, 9)
+            assert first_offset(node) == 0
+            assert await reported(node) == [TOPIC]
+            async with AsyncTally(f"tally://{node.node.address}", timeout_s=SECONDS) as tally:
+                await tally.admin.update_topic(TOPIC, retention="8d")
+            await scan_after(node, 0)
             assert first_offset(node) > 0
 
 
