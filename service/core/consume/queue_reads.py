@@ -60,9 +60,13 @@ class QueueReads:
         """Return the matching messages from `offsets` on, without waiting. Raises Refused."""
         check_read(options)
         led = self._led(shard)
-        reader = ShardReader(led.view, led.read, options, topic_id, matcher_of(options.filter))
+        matcher = matcher_of(options.filter)
+        reader = ShardReader(led.view, led.read, options, topic_id, matcher)
         for _ in reader.read(offsets):
             await self._cluster.query_slice.pause()
+        if matcher is not None:
+            self._cluster.read_marks.note_filtered(topic_id, reader.page.deliveries)
+            return reader.page
         for queue, stop in reader.page.offsets.items():
             # A cursor from before a restore may lie beyond the end.
             if stop <= find_queue(led.view, options.topic, topic_id, queue).next_offset:

@@ -80,7 +80,7 @@ class Queues:
             ends = queue.first_offset, queue.next_offset
             if (moved := _moved_to(standing, queue, wanted)) is not None:
                 return Pulled([], moved, *ends, is_moved=True)
-            if not place.group:
+            if not place.group and matcher is None:
                 read_queue = QueueId(place.topic, place.topic_id, place.queue)
                 self._cluster.read_marks.note(read_queue, wanted.offset, wanted.offset)
             is_held = standing.is_paused or (standing.waits_for_parent and wanted.unfinished is not None)
@@ -95,8 +95,10 @@ class Queues:
             found, next_offset, retries = await self._read_with_retries(led, place, wanted, allowed, read)
         else:
             (found, next_offset), retries = await read(wanted.offset, options.records_max, None), []
-        if not place.group:
+        if not place.group and matcher is None:
             self._cluster.read_marks.note(QueueId(place.topic, place.topic_id, place.queue), wanted.offset, next_offset)
+        elif not place.group:
+            self._cluster.read_marks.note_filtered(place.topic_id, found)
         self._pacing.count(position, count := sum([each.count for each in found + retries]))
         self._metrics.records_delivered.inc(count)
         self._metrics.record_bytes_delivered.inc(sum([len(each.records) for each in found + retries]))

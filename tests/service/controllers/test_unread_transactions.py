@@ -77,6 +77,16 @@ async def test_a_broadcast_reader_releases_only_what_it_has_read(instant, has_re
     assert first_offset(instant) == int(has_read)
 
 
+@pytest.mark.parametrize(("where", "has_read"), [("amount IS NULL", True), ("amount > 0", False)])
+async def test_a_broadcast_reader_with_a_filter_releases_only_what_it_has_got(instant, where, has_read):
+    await made(instant)
+    await commit(instant)
+    assert len((await read(instant, start_at_earliest=True, where=where)).messages) == int(has_read)
+    await scan_after(instant, 8)
+    assert first_offset(instant) == int(has_read)
+    assert await reported(instant) == ([] if has_read else [TOPIC])
+
+
 async def test_with_a_mirror_each_site_keeps_it_until_it_has_a_receiver_or_a_limit(tmp_path):
     async with (
         running(tmp_path / "paris", instant=True, cluster="paris") as paris,
