@@ -40,15 +40,30 @@ class QueueReads:
         return start_offsets(led.view, options, topic_id, queues)
 
     async def wait_for_offsets(
-        self, principal: Principal, topic: str, topic_id: int, shard: int, offsets: dict[int, int], wait_ms: int
+        self,
+        principal: Principal,
+        topic: str,
+        topic_id: int,
+        shard: int,
+        offsets: dict[int, int],
+        wait_ms: int,
+        *,
+        is_unfiltered: bool = False,
     ) -> bool:
-        """Return whether any queue has a message at its offset or later, waiting up to `wait_ms`. Raises Refused."""
+        """Return whether any queue has a message at its offset or later, waiting up to `wait_ms`. Raises Refused.
+
+        A reader that `is_unfiltered` is noted even if it finds nothing: a new leader has no other way to learn of it.
+        """
         check_range(wait_ms, 0, WAIT_MS_MAX, "wait_ms")
         now_s = asyncio.get_running_loop().time
         until_s = now_s() + wait_ms / 1_000
         while True:
             view = self._led(shard).view
-            if any(find_queue(view, topic, topic_id, queue).next_offset > at for queue, at in offsets.items()):
+            ends = {queue: find_queue(view, topic, topic_id, queue).next_offset for queue in offsets}
+            for queue, at in offsets.items():
+                if is_unfiltered and at == ends[queue]:
+                    self._cluster.read_marks.note(QueueId(topic, topic_id, queue), at, at)
+            if any(ends[queue] > at for queue, at in offsets.items()):
                 return True
             if (left_ms := int((until_s - now_s()) * 1_000)) <= 0:
                 return False

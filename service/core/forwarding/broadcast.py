@@ -11,6 +11,7 @@ import asyncio
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.broadcast import Page, Position, ReadOptions, check_read, position_of
+from tallymq.proto.broker_logic.filters import matcher_of
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.errors import Error, Refused
@@ -133,10 +134,13 @@ class _Round:
 
     async def _has_news(self, shard: int, wait_s: float) -> bool:
         place = (self._topic.name, self._topic.topic_id, shard, self._offsets[shard], int(wait_s * 1_000))
+        is_unfiltered = matcher_of(self._options.filter) is None
         try:
             with deadline(wait_s + ANSWER_S):
                 async with asyncio.timeout(wait_s + ANSWER_S):
-                    return await self._forwarding.call(QueueReads.wait_for_offsets, self._principal, *place)
+                    return await self._forwarding.call(
+                        QueueReads.wait_for_offsets, self._principal, *place, is_unfiltered=is_unfiltered
+                    )
         except TimeoutError:
             self._failed(Refused(Error.NOT_LEADER, f"shard {shard}"))
         except Refused as refused:

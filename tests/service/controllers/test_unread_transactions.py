@@ -5,6 +5,7 @@ import pytest
 from tallymq import AsyncTally
 from tallymq._cluster.health import examine
 from tallymq.proto import admin_pb2, broker_pb2
+from tallymq.service.core import read_marks
 from tallymq.service.core.read_marks import PAUSE_MS_MAX, STEADY_MS, QueueId, ReadMarks
 from tallymq.txn.queries import lookup
 from tests.support.cli.answers import NOW_MS, well
@@ -85,6 +86,16 @@ async def test_a_broadcast_reader_with_a_filter_releases_only_what_it_has_got(in
     await scan_after(instant, 8)
     assert first_offset(instant) == int(has_read)
     assert await reported(instant) == ([] if has_read else [TOPIC])
+
+
+@pytest.mark.parametrize(("tags", "is_released"), [("", True), ("other", False)])
+async def test_a_reader_that_only_waits_is_steady_unless_it_has_a_filter(instant, monkeypatch, tags, is_released):
+    monkeypatch.setattr(read_marks, "STEADY_MS", 0)
+    await made(instant)
+    await commit(instant)
+    await read(instant, tags=tags)
+    await scan_after(instant, 8)
+    assert first_offset(instant) == int(is_released)
 
 
 async def test_with_a_mirror_each_site_keeps_it_until_it_has_a_receiver_or_a_limit(tmp_path):
