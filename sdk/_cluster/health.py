@@ -48,6 +48,8 @@ CHECKS = (
     "nodes", "leaders", "copies", "quorum", "zones", "disks", "transactions", "dead_letters", "groups", "clocks",
     "certificates", "load", "access",
 )  # fmt: skip
+CHECKS_OF_STATUS = ("leaders", "copies", "quorum", "clocks")
+"""The checks that are complete even if the nodes show only their status."""
 
 
 @dataclass(frozen=True)
@@ -112,7 +114,8 @@ def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | 
     health.findings.extend(_blocked_keys(cluster_view))
     health.findings.extend(_transactions(cluster_view, health))
     health.findings.extend(_silent_producers(cluster_view))
-    health.findings.extend(_dead_letters(dead_letters, cluster_view))
+    if not cluster_view.is_status_only:
+        health.findings.extend(_dead_letters(dead_letters, cluster_view))
     health.findings.extend(_groups(cluster_view))
     health.findings.extend(_idle_consumers(cluster_view))
     health.findings.extend(_unprotected_groups(cluster_view))
@@ -455,8 +458,9 @@ def _unprotected_groups(cluster_view: Survey) -> Iterator[Finding]:
 def _unreceived_topics(cluster_view: Survey) -> Iterator[Finding]:
     if topics := sorted({topic for answer in cluster_view.responding for topic in answer.report.unreceived_topics}):
         names = ", ".join(topics[:NAMED_MAX]) + (" and more" if len(topics) > NAMED_MAX else "")
-        message = f"These topics have no group, and keep committed messages that nobody has read: {names}."
-        action = f"Start the receiver. If none will come, run `tallymq topic update {topics[0]} --retention 8d`."
+        message = f"These topics have no group, and keep committed or mirrored messages for a receiver: {names}."
+        command = f"tallymq topic update {topics[0]} --retention 8d"
+        action = f"Start the receiver. If none will come to this cluster, or it wants only some, run `{command}`."
         yield Finding("groups", NOTICE, topics[0], message, action)
 
 
@@ -534,6 +538,13 @@ def _load(cluster_view: Survey) -> Iterator[Finding]:
 
 
 def _access(cluster_view: Survey) -> Iterator[Finding]:
+    if cluster_view.is_status_only:
+        message = (
+            "Only the nodes' status was checked. Problems of groups, producers, dead letters, certificates, gateways "
+            "and load are hidden from this caller."
+        )
+        action = "For the whole check, use a key that has `describe` on the cluster."
+        yield Finding("access", NOTICE, cluster_view.cluster, message, action)
     if any(answer.report.open_to_anyone for answer in cluster_view.responding):
         message = "The cluster is open beyond loopback: anyone who reaches it may read and delete everything."
         action = "Create users and grants, then run `tallymq auth enable`. With --audit-only it denies nothing yet."

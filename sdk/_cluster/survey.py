@@ -70,6 +70,12 @@ class Survey:
         return {answer.node: answer.report.setup for answer in self.responding if answer.report.HasField("setup")}
 
     @property
+    def is_status_only(self) -> bool:
+        """Whether a node has shown only its status, for lack of a grant. All that report upgrades have a setup."""
+        reports = [answer.report for answer in self.responding]
+        return any(each.HasField("upgrade") and not each.HasField("setup") for each in reports)
+
+    @property
     def shard_numbers(self) -> list[int]:
         """The shards of which an answering node has a replica."""
         return sorted({each.status.shard for answer in self.responding for each in answer.shards})

@@ -9,7 +9,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Literal
 
-from tallymq._cluster.health import CHECKS, NOTICE, PROBLEM, Finding, Health, examine
+from tallymq._cluster.health import CHECKS, CHECKS_OF_STATUS, NOTICE, PROBLEM, Finding, Health, examine
 from tallymq._cluster.stopping import PROBE_GROUP, obstacles
 from tallymq._cluster.survey import Answer, Survey
 from tallymq._cluster.upgrade import last_old_node_notices
@@ -123,7 +123,8 @@ class ClusterHealth:
         zones: What the loss of each zone would take.
         in_doubt: Transactions in doubt.
         oldest_in_doubt: The age of the oldest of them.
-        checks: The worst result of each check: "ok", "notice" or "problem".
+        checks: The worst result of each check: "ok", "notice" or "problem". A check that the caller lacks the grant
+            to complete is never "ok".
         findings: What is wrong and what to do, problems first.
 
     Example:
@@ -661,7 +662,8 @@ class ClusterOperations(Caller):
 
 def health_of(cluster: Survey, health: Health, now_ms: int) -> ClusterHealth:
     """Return the result of the health checks on a survey."""
-    checks = dict.fromkeys(CHECKS, "ok")
+    complete = CHECKS_OF_STATUS if cluster.is_status_only else CHECKS
+    checks = {check: "ok" if check in complete else NOTICE for check in CHECKS}
     for finding in health.findings:
         checks[finding.check] = PROBLEM if checks[finding.check] == PROBLEM else finding.severity
     return ClusterHealth(

@@ -134,7 +134,8 @@ def new_cluster(folder):
             with site.client(url) as tally:
                 health = tally.admin.cluster_health()
                 assert health.nodes_answering == 2
-                assert health.checks["access"] == "ok"
+                assert health.checks["leaders"] == "ok"
+                assert health.checks["groups"] == "notice"
                 assert [each.check for each in tally.admin.ok_to_stop(["node-1"]).reasons] == ["redundancy"]
 
         site.as_administrator("auth", "enable", "--audit-only")

@@ -252,6 +252,31 @@ class ReportSources:
     expiring_credentials: Callable[[], Sequence[ExpiringCredential]]
 
 
+def _status_only(report: NodeReport) -> NodeReport:
+    """Return what tells whether a node counts towards a quorum. Health knows such a report by its lack of a setup."""
+    return NodeReport(
+        version=report.version,
+        time_ms=report.time_ms,
+        uptime_ms=report.uptime_ms,
+        free_bytes=report.free_bytes,
+        free_bytes_min=report.free_bytes_min,
+        log_bytes=report.log_bytes,
+        write_error=report.write_error,
+        certificate_expiry_ms={},
+        connected_nodes=report.connected_nodes,
+        shards=report.shards,
+        shards_led=report.shards_led,
+        can_sign=False,
+        removed=report.removed,
+        rejects_new_replicas=report.rejects_new_replicas,
+        group_lags=[],
+        gateways=[],
+        warnings=Warnings(stalled_replicas=report.warnings.stalled_replicas),
+        disk=report.disk,
+        upgrade=report.upgrade,
+    )
+
+
 class NodeAdmin:
     """Node and shard status use cases."""
 
@@ -291,7 +316,8 @@ class NodeAdmin:
     ) -> tuple[NodeStatus, NodeReport | None]:
         """Return the status of a node (default: this one), with a report if it is this one.
 
-        Clients call this to tell nodes apart, so it needs no grant. Without one, the report has only version and times.
+        Clients call this to tell nodes apart, so it needs no grant. Without one, the report has only version and times,
+        or while the mode is off, what probes and `node ok-to-stop` need.
         """
         check_optional_name(node, "node")
         name = node or self._cluster.node
@@ -302,6 +328,8 @@ class NodeAdmin:
         if report is not None and not self._authorizer.shows(principal.for_status(), "cluster"):
             times = report.time_ms, report.uptime_ms
             report = NodeReport(report.version, *times, 0, 0, 0, "", {}, [], 0, 0, False, report.removed, False, [], [])
+        elif report is not None and not self._authorizer.shows(principal, "cluster"):
+            report = _status_only(report)
         elif report is not None:
             report = replace(report, setup=self._setup_for(principal), warnings=self._warnings_for(principal, report))
             if with_dead_letters:

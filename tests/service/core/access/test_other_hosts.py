@@ -1,14 +1,22 @@
 """Until authorization is on, other hosts get only the status, and a key from there only its grants."""
 
+from dataclasses import replace
+
 import pytest
 
+from tallymq._cluster.health import examine
+from tallymq._cluster.survey import Answer, Survey
+from tallymq.admin.cluster import health_of
+from tallymq.proto import admin_pb2
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.service.config.loading import load
 from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal, Resource, build_authorizer
 from tallymq.service.core.access.policy import Policy
+from tallymq.service.core.admin.cluster.nodes import StalledGroup, Warnings
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.authenticator import Caller, certified_principal
 from tallymq.service.core.simple.model import Message
+from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.gateway.standing import RemoteStanding
 from tallymq.txn.model.access import AccessKey, AuthMode, UserState
 from tests.support.service.access import ANONYMOUS, Secured, grants
@@ -82,7 +90,6 @@ async def test_another_host_gets_the_status_until_grants_are_enforced(tmp_path):
         served = Secured(node)
         _, report = await served.admin.nodes.get_node(STRANGER)
         assert report.shards == len(await served.admin.nodes.list_shards(STRANGER))
-        assert report.setup.settings == ""
         for hidden in (served.admin.topics.list_topics, served.admin.monitoring.get_flows, served.broker.route):
             with pytest.raises(Refused, match=r"^UNAUTHENTICATED"):
                 await hidden(STRANGER)
@@ -111,3 +118,20 @@ async def test_a_local_clients_lookup_does_not_tell_another_host_that_a_topic_ex
     await forwarding.topic(ANONYMOUS, "orders")
     with pytest.raises(Refused, match=r"^UNAUTHENTICATED"):
         await forwarding.topic(STRANGER, "orders")
+
+
+@pytest.mark.parametrize(("caller", "sees_all"), [(ANONYMOUS, True), (STRANGER, False)], ids=["local", "another host"])
+async def test_the_status_names_no_group_and_health_says_what_it_has_not_seen(instant, monkeypatch, caller, sees_all):
+    core = instant.node.parts.core
+    nodes = instant.node.parts.admin.nodes
+    warnings = Warnings(idle_consumers=[StalledGroup("billing", 1)])
+    monkeypatch.setattr(nodes, "_sources", replace(nodes._sources, warnings=lambda: warnings))
+    reply = await Admin(core, core.forwarding.call).get_node(admin_pb2.GetNodeRequest(counts_dead_letters=True), caller)
+    assert ("billing" in str(reply)) is sees_all
+    assert reply.report.HasField("dead_letters") is sees_all
+    assert reply.report.HasField("disk")
+
+    survey = Survey("bank", [Answer("node-1", "", report=reply.report)], [], {})
+    health = health_of(survey, examine(survey, {}, reply.report.time_ms), 0)
+    assert health.checks["certificates"] == ("ok" if sees_all else "notice")
+    assert any("Only the nodes' status" in each.message for each in health.findings) is not sees_all
