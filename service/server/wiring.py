@@ -132,6 +132,7 @@ class Parts:
             links.alarm,
             Step(stop=data.admission.stop),
             Step(stop=core.forwarding.close),
+            Step(stop=data.delivery.unfiltered.close),
             access.policy_keeper,
             access.audit,
             Step(stop=data.checks.stop),
@@ -149,6 +150,7 @@ class Parts:
         cluster, access, data = self.cluster, self.access, self.data
         dispatcher = Dispatcher(cluster, access.authorizer, access.verifier, access.audit, metrics, data.draining)
         dispatcher.add(Sources(cluster))
+        dispatcher.add(data.delivery.unfiltered)
         dispatcher.add(RollbackHolds(cluster, access.authorizer, data.checks, settings))
         directory = NodeDirectory(cluster)
         forwarding = ForwardingBroker(
@@ -176,6 +178,7 @@ class Parts:
             metrics=metrics,
             draining=data.draining,
         )
+        data.delivery.unfiltered.connect(forwarding.at)
         data.delivery.unfiltered.met_filter.subscribe(forwarding.filter_holds.release_soon)
         authenticator = Authenticator(access.verifier.verify, settings.login_failures_per_second)
         core = Core(forwarding, authenticator, access.standing, admin_handlers, broker)

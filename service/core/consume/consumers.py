@@ -171,7 +171,9 @@ class Consumers:
             self.presence.present(options.group, options.topic),
             self._delivery.unfiltered.reading(options, is_poll=True),
         ):
-            return await self._fetch(options, await self._usable_topic(options.topic), record_bytes_max, wait_ms)
+            found = await self._fetch(options, await self._usable_topic(options.topic), record_bytes_max, wait_ms)
+            self._delivery.unfiltered.fetched(options, found)
+            return found
 
     def _end_stalled(self) -> None:
         if self._unsent.is_full:

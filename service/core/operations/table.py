@@ -30,6 +30,7 @@ from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.queue_reads import QueueReads
+from tallymq.service.core.consume.unfiltered import Unfiltered
 from tallymq.service.core.identity.verifier import Verifier
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations import permissions
@@ -132,6 +133,7 @@ OPERATIONS = Table({
         Operation("settle_dead_letter", DeadLetterReads.settle_dead_letter, SHARD,
                   both(may(CONSUME, "consumer_group", "group"), may(CONSUME, "topic", "leased.topic")), retry=True),
     ),
+    Unfiltered: (Operation("follow_leases", Unfiltered.follow_leases, ANY_NODE, Servers.CERTIFIED),),
     Verifier: (Operation("verifier.verify", Verifier.verify, ANY_NODE, Servers.CERTIFIED, retry=True),),
     TopicAdmin: (
         Operation("admin.topics.create_topic", TopicAdmin.create_topic, METADATA, may_create_topic,

@@ -186,6 +186,20 @@ async def test_a_consumer_with_a_filter_resumes_once_a_poller_without_it_has_sto
     stream.cancel()
 
 
+@pytest.mark.parametrize("ending", ["ack", pytest.param("expiry", marks=pytest.mark.long)])
+async def test_a_poller_without_the_filter_counts_until_its_leases_end(node, monkeypatch, ending):
+    monkeypatch.setattr(filter_holds, "POLLER_LIVE_S", 0.01)
+    unfiltered = node.node.parts.data.delivery.unfiltered
+    await receive(node.simple, tags="b")
+    await publish(node, "a")
+    (held,) = await receive_all(node.simple, 1, lease_ms=60_000 if ending == "ack" else 2_000)
+    await publish(node, "ab")
+    assert await receive(node.simple, tags="b", wait_ms=100) == []
+    if ending == "ack":
+        await ack(node.simple, held)
+    await until(lambda: not unfiltered.take_precedence(node.host.shards[0].view, "readers", "orders"))
+
+
 async def test_a_poller_that_has_met_no_filter_does_not_delay_a_successor_with_one(node, monkeypatch):
     monkeypatch.setattr(filter_holds, "POLLER_LIVE_S", 3_600)
     await receive(node.simple)
