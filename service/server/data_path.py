@@ -72,6 +72,11 @@ class DataPath:
         events.peer_connected.subscribe(self.checks.forwarder.peer_connected)
         events.peer_disconnected.subscribe(self.checks.forwarder.peer_disconnected)
 
+    def stop(self) -> None:
+        """Cancel the background work of admission and delivery."""
+        self.admission.stop()
+        self.delivery.unfiltered.close()
+
     def _leadership(self, shard: int, is_leader: bool) -> None:
         self.consumers.watches.end_all()
         self.consumers.handlers.leadership_changed()
