@@ -133,7 +133,7 @@ OPERATIONS = Table({
         Operation("settle_dead_letter", DeadLetterReads.settle_dead_letter, SHARD,
                   both(may(CONSUME, "consumer_group", "group"), may(CONSUME, "topic", "leased.topic")), retry=True),
     ),
-    Unfiltered: (Operation("follow_leases", Unfiltered.follow_leases, ANY_NODE, Servers.CERTIFIED),),
+    Unfiltered: (Operation("unfiltered.follow_leases", Unfiltered.follow_leases, ANY_NODE, Servers.CERTIFIED),),
     Verifier: (Operation("verifier.verify", Verifier.verify, ANY_NODE, Servers.CERTIFIED, retry=True),),
     TopicAdmin: (
         Operation("admin.topics.create_topic", TopicAdmin.create_topic, METADATA, may_create_topic,

@@ -111,6 +111,8 @@ CALLS = {
     "connection_quotas": (Action.DISCOVER, Resource("user", ALICE.name), [], {}),
     "claim_filter": (Action.CONSUME, TOPIC, ["readers", "orders", Filter("a")], {}),
     "hold_filter": (Action.CONSUME, TOPIC, ["readers", "orders", Filter("a")], {}),
+    "release_filter": (Action.CONSUME, TOPIC, ["readers", "orders"], {}),
+    "copy_filter": (Action.ADMINISTER, Resource("consumer_group"), ["", "orders", Filter("a"), 1], {}),
     "start_offsets": (Action.CONSUME, TOPIC, [ReadOptions("orders"), 1, 1, [0]], {}),
     "wait_for_offsets": (Action.CONSUME, TOPIC, ["orders", 1, 1, {0: 0}, 0], {}),
     "read_queues": (Action.CONSUME, TOPIC, [ReadOptions("orders"), 1, 1, {0: 0}], {}),

@@ -89,7 +89,7 @@ ARGUMENTS = {
 FOR_SERVERS = {
     "admin.erasure.read_index": Servers.CERTIFIED,
     "admin.erasure.erase_locally": Servers.CERTIFIED,
-    "follow_leases": Servers.CERTIFIED,
+    "unfiltered.follow_leases": Servers.CERTIFIED,
     **dict.fromkeys(("mqtt.poll", "mqtt.save_session", "mqtt.close_session"), Servers.ALL),
     **dict.fromkeys(("verifier.verify", "admin.webhooks.assigner.heartbeat"), Servers.CERTIFIED),
 }
