@@ -30,7 +30,6 @@ def send(stub, *tags):
 def test_a_new_leader_lets_no_filter_skip_for_a_busy_poller(tmp_path):
     with Cluster.create(tmp_path, tls=False) as cluster:
         cluster.start()
-        cluster.wait_balanced()
         shard = cluster.create_topic("orders", queue_count=1).queue_shards[0]
         leader = cluster.node(cluster.wait_leaders()[shard])
         with next(each for each in cluster.nodes if each is not leader).channel() as channel:
