@@ -23,10 +23,16 @@ def only_an_immediate_publish_survives_a_rollback(rig: Rig) -> None:
         if refusal := publish_plainly(rig, transaction, "unmarked"):
             assert "immediate" in refusal.lower(), f"the refusal does not name the cure: {refusal!r}"
         transaction.send("throw")
+    # A handler that ignores the refusal must not commit without its message.
+    careless = rig.deliver("careless")
+    expect("the error of an INSERT", careless.write(), None)
+    refused = ["careless"] if publish_plainly(rig, careless, "careless") else []
+    joined = [] if refused else ["careless"]
+    careless.send("return")
     rig.drain()
     expect_committed(rig.program.call("send", topic=rig.broker.outgoing, key="outside", label="outside"))
-    expect("the messages", sorted(rig.published()), ["handler", "outside", *senders])
-    rig.expect_handled(dead=("handler",))
+    expect("the messages", sorted(rig.published()), [*joined, "handler", "outside", *senders])
+    rig.expect_handled(*joined, dead=(*refused, "handler"))
 
 
 @scenario("failed-publishes")
