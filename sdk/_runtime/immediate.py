@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from tallymq._db.guard import current_guards
 from tallymq.exceptions import ConfigurationError
@@ -13,14 +13,23 @@ from tallymq.exceptions import ConfigurationError
 PUBLISH_HINT = "Write publish(db, topic, body), or add immediate=True if the message is meant to survive a rollback."
 CANCEL_HINT = "Call cancel() after the commit, or add immediate=True if it is meant to survive a rollback."
 
-in_transaction: list[Callable[[], object]] = [current_guards]
-"""Functions that return a true value if the caller is inside a transaction. The support of each ORM adds one."""
+Fail = Callable[[Exception], None]
+"""Records a failed publish in one transaction, which then cannot commit."""
+
+open_transactions: list[Callable[[], Iterable[Fail]]] = [
+    lambda: [guard.messages.add_failure for guard in current_guards()]
+]
+"""Functions that return a `Fail` for each transaction that the caller is in. The support of each ORM adds one."""
 
 
 def refuse_in_transaction(method: str, hint: str) -> None:
-    """Raise ConfigurationError if the caller is inside a database transaction."""
-    if any(test() for test in in_transaction):
-        raise ConfigurationError(
+    """Raise ConfigurationError if the caller is inside a database transaction, and keep that from committing."""
+    if transactions := [fail for find in open_transactions for fail in find()]:
+        error = ConfigurationError(
             f"{method} was called inside a database transaction, whose rollback would not undo it. Nothing was sent.",
             hint=hint,
         )
+        # The program could catch the error, and commit without its message.
+        for fail in transactions:
+            fail(error)
+        raise error

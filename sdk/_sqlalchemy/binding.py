@@ -142,7 +142,7 @@ class Binding:
         event.listen(self.session_class, "after_rollback", self._once(self._after_rollback))
         event.listen(self.session_class, "after_transaction_end", self._once(self._after_transaction_end))
         self._transactions.bindings.append(self)
-        bound_classes.add(self.session_class)
+        bound_classes[self.session_class] = self._once(self.add_failure)
 
     def covers(self, session: object) -> bool:
         """Return whether a session is of the bound class."""

@@ -6,6 +6,7 @@ That is a plain `publish()` or a `cancel()` beside a bound session, and a second
 from __future__ import annotations
 
 import weakref
+from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
@@ -14,7 +15,8 @@ from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 
-from tallymq._db.guard import Guard, current_guards
+from tallymq._db.guard import Guard, current_guards, guard_of
+from tallymq._db.guard.swallowed import FailedPublish
 from tallymq._runtime import immediate
 from tallymq._sqlalchemy.adapter import need_transactions
 from tallymq._sqlalchemy.connection_events import listen_on
@@ -22,7 +24,8 @@ from tallymq._sqlalchemy.events import has_changes, note_changes, rolled_back
 from tallymq._sqlalchemy.writes import Writes
 from tallymq.exceptions import ConfigurationError
 
-bound_classes: weakref.WeakSet[type] = weakref.WeakSet()
+bound_classes: weakref.WeakKeyDictionary[type, Callable[[Session, FailedPublish], None]] = weakref.WeakKeyDictionary()
+"""For each bound class, the function that keeps one of its sessions from committing."""
 
 _begun: ContextVar[tuple[weakref.ref[SessionTransaction], ...]] = ContextVar("tallymq bound transactions", default=())
 _after_commit: weakref.WeakKeyDictionary[Session, weakref.WeakSet[RootTransaction]] = weakref.WeakKeyDictionary()
@@ -46,7 +49,17 @@ def _has_work(transaction: SessionTransaction) -> bool:
     return bool(session.new or session.dirty or session.deleted) or any(map(has_changes, _after_commit[session]))
 
 
-immediate.in_transaction.append(lambda: any(map(_has_work, _open_transactions())))
+def _add_failure(session: Session, error: Exception) -> None:
+    if guard := guard_of(session):
+        guard.messages.add_failure(error)
+        return
+    for add_failure in filter(None, map(bound_classes.get, type(session).__mro__)):
+        add_failure(session, FailedPublish(error))
+
+
+immediate.open_transactions.append(
+    lambda: [partial(_add_failure, each.session) for each in _open_transactions() if _has_work(each)]
+)
 
 
 @event.listens_for(Session, "after_commit")

@@ -16,6 +16,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ContextDecorator, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
@@ -197,9 +198,12 @@ def is_inside(connection: BaseDatabaseWrapper) -> bool:
     return bool(_blocks(connection))
 
 
-immediate.in_transaction.append(
-    lambda: settings.configured and any(map(blocks_of_program, connections.all(initialized_only=True)))
-)
+def _open_transactions() -> list[immediate.Fail]:
+    known = connections.all(initialized_only=True) if settings.configured else []
+    return [partial(_add_failure, connection) for connection in known if blocks_of_program(connection)]
+
+
+immediate.open_transactions.append(_open_transactions)
 
 
 class Atomic(ContextDecorator):
@@ -352,12 +356,16 @@ def publishing(connection: BaseDatabaseWrapper) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        if guard := guard_of(connection):
-            guard.messages.add_failure(error)
-        elif connection.in_atomic_block:
-            Watcher.of(connection)
-            transaction.on_commit(_Failed(error), using=connection.alias, robust=True)
+        _add_failure(connection, error)
         raise
+
+
+def _add_failure(connection: BaseDatabaseWrapper, error: Exception) -> None:
+    if guard := guard_of(connection):
+        guard.messages.add_failure(error)
+    elif connection.in_atomic_block:
+        Watcher.of(connection)
+        transaction.on_commit(_Failed(error), using=connection.alias, robust=True)
 
 
 def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float | None = None) -> None:

@@ -23,12 +23,19 @@ def refused():
     return pytest.raises(ConfigurationError, match="immediate=True")
 
 
+def not_committed():
+    return pytest.raises(ConfigurationError, match="the program went on")
+
+
 @only("sqlite3", "aiosqlite")
 async def test_in_a_block(kit, memory_broker):
     async with Running(client(kit, memory_broker), kit) as tally, kit.open() as db:
+        with not_committed():
+            async with entered(tally.transaction(db)):
+                await done(kit.run(db, SUBTRACT))
+                with refused():
+                    await done(tally.publish("out", 1))
         async with entered(tally.transaction(db)):
-            with refused():
-                await done(tally.publish("out", 1))
             await done(tally.publish("out", 10, immediate=True))
             with pytest.raises(TypeError, match="immediate"):
                 tally.publish(db, "out", 1, immediate=True)
@@ -66,6 +73,10 @@ async def test_a_bound_session_counts_until_its_commit_and_again_once_it_writes(
             await done(kit.run(session, SUBTRACT))
             with refused():
                 await done(tally.publish("out", 1))
+            with not_committed():
+                await done(session.commit())
+            await done(session.rollback())
+            await done(kit.run(session, SUBTRACT))
             await done(session.commit())
             # As when `order.id` reloads an expired object.
             await done(kit.run(session, "SELECT 1"))
@@ -101,18 +112,32 @@ async def test_a_transaction_that_began_in_another_context_counts_too(kit, memor
 async def test_cancel_in_a_bound_session_and_in_a_block(kit, memory_broker, is_block):
     async with Running(client(kit, memory_broker), kit) as tally:
         receipt = await done(tally.publish("out", 1, delay=timedelta(days=1)))
-        async with kit.open() as db, entered(tally.transaction(db) if is_block else kit.sessions.begin()):
-            with refused():
-                await done(tally.cancel(receipt.id))
-            assert await done(tally.cancel(receipt.id, immediate=True))
+        with not_committed():
+            async with kit.open() as db, entered(tally.transaction(db) if is_block else kit.sessions.begin()):
+                with refused():
+                    await done(tally.cancel(receipt.id))
+                assert await done(tally.cancel(receipt.id, immediate=True))
+
+
+@only("sqlalchemy-session-pysqlite")
+@pytest.mark.parametrize("is_block", [True, False])
+async def test_a_savepoint_withdraws_the_refusal(kit, memory_broker, is_block):
+    async with Running(client(kit, memory_broker), kit) as tally, entered(kit.sessions()) as db:
+        with tally.transaction(db) if is_block else db.begin():
+            kit.run(db, SUBTRACT)
+            with refused(), db.begin_nested():
+                tally.publish("out", 1)
+        assert await books(kit, memory_broker) == (-100, 0)
 
 
 @pytest.mark.parametrize("django_bank", ["default"], indirect=True)
 def test_djangos_block_counts_but_not_its_commit_hooks(django_bank):
     from django.db import transaction
 
+    with not_committed(), transaction.atomic(), refused():
+        django_bank.tally.publish("transfers", "caught")
     with transaction.atomic():
-        with refused():
+        with refused(), transaction.atomic():
             django_bank.tally.publish("transfers", "inside")
         transaction.on_commit(lambda: django_bank.tally.publish("transfers", "afterwards"))
     assert django_bank.bodies() == ["afterwards"]
