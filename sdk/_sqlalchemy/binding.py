@@ -9,11 +9,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
+from sqlalchemy.orm.attributes import instance_state
 from sqlalchemy.pool import ConnectionPoolEntry, Pool, PoolResetState
 
 from tallymq._base import tracing
@@ -28,7 +30,7 @@ from tallymq._runtime import sending
 from tallymq._runtime.open_transactions import OpenTransactions
 from tallymq._runtime.sending import UnitOfWork
 from tallymq._sqlalchemy.adapter import adapter_for, need_transactions
-from tallymq._sqlalchemy.asyncio_kinds import AsyncSession, async_scoped_session, async_session, async_sessionmaker
+from tallymq._sqlalchemy.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
 from tallymq._sqlalchemy.dropped import after_last_commit, publishing_site, warn_of_dropped
 from tallymq._sqlalchemy.events import (
     follow,
@@ -93,7 +95,7 @@ class _Pending:
     is_outcome_known: bool = False
     """Whether the program knows what became of the messages: it called commit() or rollback(), or got an error."""
     has_changes: bool = False
-    """Whether the session had unflushed changes at a publish."""
+    """Whether the session had unflushed changes at a publish, or has discarded some since."""
     has_own_listener: bool = False
     """Whether the commit is left to a listener on the session itself, which runs after those of its class."""
     crash: SimulatedCrash | None = None
@@ -103,6 +105,9 @@ class _Pending:
 
     def __post_init__(self) -> None:
         self.savepoints = Savepoints.over(self.messages)
+
+    def note_discarded(self, _session: Session, instance: object) -> None:
+        self.has_changes |= instance_state(instance).modified
 
     def report_dropped(self) -> None:
         if not self.is_outcome_known:
@@ -170,7 +175,7 @@ class Binding:
         if pending.is_collected and _is_ending(pending.root) and not sqlalchemy_is_flushing(session):
             raise ConfigurationError("The session is committing already; publish before commit().")
         note_message([*_begun(session), session.bind])
-        if _may_hide_error(session):
+        if _HAS_COMMITTED in session.info:
             pending.has_changes |= bool(session.new or session.dirty or session.deleted)
         self._queue(session, pending, _Published(tracing.created(outgoing), timeout_s, publishing_site()))
 
@@ -188,6 +193,11 @@ class Binding:
             own = [connection for connection in _begun(session) if _is_for_markers(session, connection)]
             may_end = not self._transactions.policy.intercepts
             pending.stops.append(follow(pending.savepoints, session, *own, may_end=may_end))
+            if _HAS_COMMITTED in session.info:
+                # close() discards the unflushed changes before it ends the transaction.
+                for name in ("pending_to_transient", "persistent_to_detached"):
+                    event.listen(session, name, pending.note_discarded)
+                    pending.stops.append(partial(event.remove, session, name, pending.note_discarded))
             if len(session.dispatch.before_commit) > 1 and not _is_ending(pending.root):
                 # Storing the messages flushes the session, and the application's listeners must see the unflushed
                 # objects first. A listener on the session itself runs after theirs.
@@ -224,7 +234,7 @@ class Binding:
         session.info.setdefault(_ENGINES, {})[connection.engine] = connection.get_transaction()
         # The session's other engines may use autocommit, as read-only ones often do.
         if _is_for_markers(session, connection):
-            if _may_hide_error(session):
+            if _HAS_COMMITTED in session.info:
                 note_changes(connection)
             pending = self._pending(session)
             if pending is not None and pending.stops and transaction.parent is None:
@@ -377,15 +387,11 @@ def _has_forgotten_commit(session: Session, pending: _Pending) -> bool:
     if pending.is_outcome_known or _HAS_COMMITTED not in session.info or sys.exception() is not None:
         return False
     begun = session.info.get(_ENGINES, {}).values()
-    if _may_hide_error(session) and (pending.has_changes or any(map(has_changes, begun))):
-        # The messages end together with the changes of their transaction, as they should after an error.
+    if pending.has_changes or any(map(has_changes, begun)):
+        # The messages end together with their changes, as they should after an error. A framework may have handled that
+        # error before it closes the session, and an async session closes in a new task, which sees no exception.
         return False
     return any(isinstance(each, _Published) and each.site for each in pending.messages)
-
-
-def _may_hide_error(session: Session) -> bool:
-    """Return whether an async session has committed before. It closes in a new task, which sees no exception."""
-    return _HAS_COMMITTED in session.info and async_session(session) is not None
 
 
 def _begun(session: Session) -> list[Connection]:

@@ -7,9 +7,10 @@ import pytest
 from sqlalchemy import create_engine, text
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from sqlalchemy.orm import sessionmaker
+from sqlalchemy.orm import scoped_session, sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Tally
+from tests.support.sdk.sqlalchemy import Account
 
 pytestmark = pytest.mark.usefixtures("unlogged_call_sites")
 
@@ -72,6 +73,26 @@ def test_a_message_after_the_last_commit_raises_and_the_session_stays_usable(mem
         memory_broker.wait_until_idle()
     engine.dispose()
     assert [each.text() for each in memory_broker.messages("users")] == ["sent"]
+
+
+@pytest.mark.parametrize("steps", ["update publish", "publish update", "add publish", "publish add"])
+def test_a_teardown_may_discard_changes_together_with_their_message(memory_broker, path, steps):
+    """As in Flask, which has handled the error of `abort(409)` before it removes the session."""
+    engine = create_engine(f"sqlite:///{path}")
+    scoped = scoped_session(sessionmaker(engine))
+    actions = {
+        "update": lambda: scoped.execute(text("UPDATE account SET balance = 0")),
+        "add": lambda: scoped.add(Account(id="new", balance=0)),
+        "publish": lambda: tally.publish(scoped, "users", 1),
+    }
+    with Tally(memory_broker.url, service="bank", database=engine) as tally:
+        tally.bind(scoped)
+        scoped.commit()
+        for step in steps.split():
+            actions[step]()
+        scoped.remove()
+        assert not scoped.registry.has()
+    engine.dispose()
 
 
 @pytest.fixture
