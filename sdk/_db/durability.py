@@ -9,6 +9,7 @@ A program that has chosen `synchronous = OFF` gets no sync.
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Generator
 from pathlib import Path
@@ -47,7 +48,8 @@ def sync(file: str) -> None:
     """
     if not file:
         return
-    for path, mode in ((f"{file}-wal", os.O_RDWR), (f"{file}-journal", os.O_RDWR), (Path(file).parent, os.O_RDONLY)):
+    folder = Path(file).parent
+    for path, mode in ((f"{file}-wal", os.O_RDWR), (f"{file}-journal", os.O_RDWR), (folder, os.O_RDONLY)):
         try:
             descriptor = os.open(path, mode)
         except (FileNotFoundError, PermissionError):
@@ -55,5 +57,9 @@ def sync(file: str) -> None:
             continue
         try:
             os.fsync(descriptor)
+        except OSError as error:
+            # Some file systems cannot sync a folder, which SQLite ignores too.
+            if path != folder or error.errno not in {errno.EINVAL, errno.ENOTSUP}:
+                raise
         finally:
             os.close(descriptor)

@@ -1,6 +1,8 @@
 """An SQLite commit that the broker has heard of survives a power cut, whoever has begun its transaction."""
 
 import contextlib
+import errno
+import os
 import sqlite3
 
 import pytest
@@ -8,7 +10,7 @@ from sqlalchemy import event, text
 
 from tallymq._db import txn_table
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._db.durability import unsynced_file
+from tallymq._db.durability import sync, unsynced_file
 from tallymq._db.sources import source_of
 from tallymq._inbox.inbox import Inbox
 from tallymq.celery import InboxTask
@@ -137,3 +139,18 @@ def test_the_client_syncs_only_what_sqlite_leaves_unsynced_and_never_against_off
     with contextlib.closing(sqlite3.connect(tmp_path / "bank.db")) as db:
         db.executescript(f"PRAGMA journal_mode = {mode}; PRAGMA synchronous = {level}; BEGIN; CREATE TABLE t (n)")
         assert bool(drive(adapter_of(db), db, unsynced_file("sqlite"))) == is_synced
+
+
+@pytest.mark.parametrize(
+    ("code", "has_wal", "is_ignored"),
+    [(errno.EINVAL, False, True), (errno.ENOTSUP, False, True), (errno.EIO, False, False), (errno.EINVAL, True, False)],
+)
+def test_only_a_folder_may_lack_support_for_a_sync(code, has_wal, is_ignored, tmp_path, monkeypatch):
+    def fail(_descriptor):
+        raise OSError(code, os.strerror(code))
+
+    if has_wal:
+        (tmp_path / "bank.db-wal").touch()
+    monkeypatch.setattr(os, "fsync", fail)
+    with contextlib.nullcontext() if is_ignored else pytest.raises(OSError, match=os.strerror(code)):
+        sync(str(tmp_path / "bank.db"))
