@@ -5,6 +5,7 @@ That is a plain `publish()` or a `cancel()` beside a bound session, and a second
 
 from __future__ import annotations
 
+import sys
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -107,14 +108,41 @@ def _watch_second_session(session: Session, transaction: SessionTransaction, con
     except ConfigurationError:
         # Each statement has committed already, so a failed attempt would only repeat it once more.
         return
-    listen_on(connection, "commit", partial(_refuse_if_written, Writes(connection)))
+    second = _SecondSession(connection)
+    listen_on(connection, "before_cursor_execute", second.note_statement)
+    listen_on(connection, "commit", second.refuse_if_written)
 
 
-def _refuse_if_written(writes: Writes, connection: Connection) -> None:
-    with rolled_back(connection):
-        if (guards := _guards_of_handlers()) and writes.exist():
-            # The handler fails too. If it caught the error, its message would count as done without that work.
-            raise guards[-1].state.refuse_with(_second_session)
+class _SecondSession:
+    """Watches a transaction that a session has begun beside that of a handler."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._writes = Writes(connection)
+        self._is_of_celery = False
+
+    def note_statement(
+        self, _connection: Connection, _cursor: object, _sql: str, _values: object, context: object, _many: bool
+    ) -> None:
+        self._is_of_celery |= _changes_celery_results(context)
+
+    def refuse_if_written(self, connection: Connection) -> None:
+        with rolled_back(connection):
+            if not self._is_of_celery and _guards_of_handlers() and self._writes.exist():
+                _refuse()
+
+
+def _changes_celery_results(context: object) -> bool:
+    """Return whether a statement changes a table of Celery's result backend, whose states must commit at once."""
+    if (backend := sys.modules.get("celery.backends.database.session")) is None:
+        return False
+    table = getattr(getattr(context, "invoked_statement", None), "table", None)
+    return getattr(table, "metadata", None) is backend.ResultModelBase.metadata
+
+
+def _refuse() -> None:
+    if guards := _guards_of_handlers():
+        # The handler fails too. If it caught the error, its message would count as done without that work.
+        raise guards[-1].state.refuse_with(_second_session)
 
 
 def _second_session() -> ConfigurationError:

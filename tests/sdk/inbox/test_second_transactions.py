@@ -8,9 +8,11 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from tallymq import ConfigurationError, Retry, Tally
+from tallymq.celery import InboxTask
 from tests.support.sdk.adapter_clients import consume, only
 from tests.support.sdk.adapters import ADD, done, entered
 from tests.support.sdk.banks import balance
+from tests.support.sdk.celery import Shop
 from tests.support.waiting import WAIT_S
 
 CREDIT = text(ADD + "1")
@@ -94,3 +96,24 @@ def test_a_block_on_a_second_connection_is_refused_if_db_could_take_its_place(me
         handle_once(memory_broker, tally, handle)
     assert ("second connection" in failure(memory_broker)) == is_same_database
     assert balance(path) == (1_000 if is_same_database else 1_001)
+
+
+@on_postgresql
+def test_celery_may_keep_its_results_in_the_database_of_its_tasks(kit, memory_broker):
+    with Tally(memory_broker.url, service="bank", database=kit.sessions) as tally:
+        shop = Shop(memory_broker, tally, kit.sessions)
+        shop.app.conf.result_backend = f"db+{kit.bank.url('psycopg')}"
+
+        @shop.app.task(base=InboxTask, bind=True, shared=False)
+        def credit(task):
+            task.db.execute(CREDIT)
+            task.update_state(state="PROGRESS")
+            task.AsyncResult("an earlier task").forget()
+            return task.AsyncResult(task.request.id).state
+
+        with shop.app, shop.connection:
+            with kit.sessions.begin():
+                result = credit.delay()
+            shop.finish(1)
+            assert result.get(WAIT_S) == "PROGRESS"
+    assert kit.bank.balance() == 1_001
