@@ -17,12 +17,14 @@ from sqlalchemy.engine import Connection, Engine, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 
 from tallymq._db.guard import Guard, current_guards, guard_of
+from tallymq._db.guard.control import changes_rows
 from tallymq._db.guard.swallowed import FailedPublish
 from tallymq._runtime import immediate
 from tallymq._sqlalchemy.adapter import need_transactions
 from tallymq._sqlalchemy.connection_events import listen_on
 from tallymq._sqlalchemy.events import has_changes, note_changes, rolled_back
 from tallymq._sqlalchemy.writes import Writes
+from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
 
 bound_classes: weakref.WeakKeyDictionary[type, Callable[[Session, FailedPublish], None]] = weakref.WeakKeyDictionary()
@@ -106,7 +108,8 @@ def _watch_second_session(session: Session, transaction: SessionTransaction, con
     try:
         need_transactions(connection)
     except ConfigurationError:
-        # Each statement has committed already, so a failed attempt would only repeat it once more.
+        # Each statement commits by itself, so the session's commit would be too late.
+        listen_on(connection, "before_cursor_execute", _refuse_write)
         return
     second = _SecondSession(connection)
     listen_on(connection, "before_cursor_execute", second.note_statement)
@@ -131,6 +134,13 @@ class _SecondSession:
                 _refuse()
 
 
+def _refuse_write(
+    connection: Connection, _cursor: object, sql: str, _values: object, context: object, _many: bool
+) -> None:
+    if changes_rows(known_dialect(connection.dialect.name), sql) and not _changes_celery_results(context):
+        _refuse()
+
+
 def _changes_celery_results(context: object) -> bool:
     """Return whether a statement changes a table of Celery's result backend, whose states must commit at once."""
     if (backend := sys.modules.get("celery.backends.database.session")) is None:
@@ -147,7 +157,7 @@ def _refuse() -> None:
 
 def _second_session() -> ConfigurationError:
     return ConfigurationError(
-        "A second session has written in a handler. It would commit by itself on every attempt, and was rolled back.",
+        "A second session writes in a handler. It would commit by itself on every attempt, so nothing commits.",
         hint="Use the handler's db. For work that must survive a failure, use `with engine.begin() as connection`.",
     )
 

@@ -92,6 +92,7 @@ _CALL = re.compile(r"\b(\w++)\s*+\(")
 _WRITING_VERB = re.compile(r"\b(?: INSERT | (?<!FOR\s)(?<!KEY\s)UPDATE | DELETE | MERGE | INTO )\b", _FLAGS)
 _OPENS_BODY = re.compile(r"\bCREATE\b.*?\b(?:TRIGGER\b.*?\bBEGIN|BEGIN\s+ATOMIC)\b", _FLAGS)
 """The body of a trigger or a function has statements of its own, and then an END that commits nothing."""
+_ROW_CHANGE = re.compile(r"\s*+(?: INSERT | UPDATE | DELETE | REPLACE | MERGE | WITH )\b", _FLAGS)
 _PLAIN_WRITE = re.compile(
     r"(?: /\*M!\s+SET\s+STATEMENT\b [^*]*+ \*/ )? \s*+(?: INSERT | UPDATE | DELETE | REPLACE )\b", _FLAGS
 )
@@ -207,6 +208,12 @@ def _split(dialect: str, text: str, escapes: bool) -> list[Part]:
 def _part(dialect: str, text: str) -> Part:
     is_cached = type(text) is str and len(text) <= CACHED_CHARACTERS_MAX
     return (_classify_cached if is_cached else _classify)(dialect, text)
+
+
+def changes_rows(dialect: str, text: str) -> bool:
+    """Return whether SQL certainly changes rows. `Kind.WRITE` also covers statements such as SET and VACUUM."""
+    writes = (each.text for each in parts_of(dialect, text) if each.kind is Kind.WRITE)
+    return any(_ROW_CHANGE.match(lexer.without_comments(dialect, each)) for each in writes)
 
 
 def _classify(dialect: str, text: str) -> Part:

@@ -61,6 +61,29 @@ def test_a_scoped_session_is_refused_if_the_client_has_only_its_url(kit, memory_
 
 
 @on_postgresql
+@pytest.mark.parametrize(
+    ("statement", "is_refused"),
+    [
+        (f"/* a comment */ {ADD}1", True),
+        (f"WITH credit AS ({ADD}1) SELECT 1", True),
+        ("WITH found AS (SELECT balance FROM account) SELECT * FROM found", False),
+        ("ANALYZE account", False),
+    ],
+)
+def test_a_second_session_with_autocommit_is_refused_before_it_writes(kit, memory_broker, statement, is_refused):
+    sessions = sessionmaker(kit.where.execution_options(isolation_level="AUTOCOMMIT"))
+
+    def handle(_message, _db):
+        with suppress(ConfigurationError), sessions() as second:
+            second.execute(text(statement))
+
+    with Tally(memory_broker.url, service="bank", database=kit.sessions) as tally:
+        handle_once(memory_broker, tally, handle)
+    assert ("second session" in failure(memory_broker)) == is_refused
+    assert kit.bank.balance() == 1_000
+
+
+@on_postgresql
 def test_work_that_is_separate_on_purpose_commits(kit, memory_broker, path):
     engine = kit.where
     elsewhere = create_engine(f"sqlite:///{path}")
@@ -70,8 +93,8 @@ def test_work_that_is_separate_on_purpose_commits(kit, memory_broker, path):
             connection.execute(CREDIT)
         with engine.begin() as connection, Session(connection) as session, session.begin():
             session.execute(CREDIT)
-        with sessionmaker(engine.execution_options(isolation_level="AUTOCOMMIT")).begin() as session:
-            session.execute(CREDIT)
+        with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as connection:
+            connection.execute(CREDIT)
         with kit.sessions(bind=elsewhere) as session, session.begin():
             session.execute(CREDIT)
 
