@@ -66,16 +66,18 @@ func TestGuardRefusesMySQLThatCanHideRollback(t *testing.T) {
 	}
 }
 
-func TestGuardRefusesMessageBetweenProcedures(t *testing.T) {
+func TestGuardAdmitsProceduresAndMessagesWithoutSavepoint(t *testing.T) {
 	guard := Guard{Dialect: MySQL}
-	_ = guard.Admit("CALL set_savepoint(); CALL debit()")
-	guard.Savepoints.NoteMessage()
-	if guard.Err() != nil {
-		t.Error("a message after the last procedure is refused")
+	for range 3 {
+		_ = guard.Admit("CALL debit(?)")
+		guard.Savepoints.NoteMessage()
 	}
-	_ = guard.Admit("CALL retreat()")
+	if err := guard.Err(); err != nil {
+		t.Errorf("a loop without a savepoint is refused: %v", err)
+	}
+	_ = guard.Admit("ROLLBACK TO set_by_procedure")
 	if !errors.Is(guard.Err(), ErrUndone) {
-		t.Error("a message between two procedures is not refused")
+		t.Error("a rollback to a procedure's savepoint is not refused")
 	}
 }
 

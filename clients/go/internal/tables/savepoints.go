@@ -23,8 +23,6 @@ type Savepoints struct {
 	now  Position
 	open []savepoint
 	err  error
-	// hidden is the oldest savepoint that a statement such as CALL may have set, or nil.
-	hidden *Position
 }
 
 // Position says what a transaction has published so far.
@@ -86,15 +84,11 @@ func (s *Savepoints) Err() error {
 	return s.err
 }
 
-// noteOpaqueStatement records a statement that may set a savepoint, or roll back to any that is open.
+// noteOpaqueStatement records a statement that may roll back to any open savepoint.
 func (s *Savepoints) noteOpaqueStatement() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hidden == nil {
-		s.hidden = &Position{Messages: s.now.Messages}
-	}
-	isInsideOpen := len(s.open) > 0 && s.open[0].Messages < s.now.Messages
-	if isInsideOpen || s.hidden.Messages < s.now.Messages {
+	if len(s.open) > 0 && s.open[0].Messages < s.now.Messages {
 		s.err = cmp.Or(s.err, errMayBeUndone)
 	}
 }
