@@ -81,6 +81,16 @@ func (o *Out) fail(err error) error {
 	return o.savepoints.NoteFailure(err)
 }
 
+// failIfOpen is fail for a goroutine that may have outlived the transaction's function. It then returns nil.
+func (o *Out) failIfOpen(err error) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.isClosed {
+		return nil
+	}
+	return o.savepoints.NoteFailure(err)
+}
+
 // failure returns why the transaction must not commit, or nil. The caller holds o.mu.
 func (o *Out) failure() error {
 	o.initialize()

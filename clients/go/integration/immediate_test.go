@@ -35,20 +35,42 @@ func (d *database) separateWork(s *store) map[string]func(context.Context) error
 	}
 }
 
-func TestSeparateWorkFailsItsTransactionEvenIfErrorIsIgnored(t *testing.T) {
+func TestPlainPublishIsRefusedInTransact(t *testing.T) {
 	forDrivers(t, []string{"sqlite"}, func(d *database) {
 		s := d.store(1, tallymq.Config{})
-		for name, call := range d.separateWork(s) {
-			var refusal error
-			err := s.transact(d.ctx, func(exec execer, _ *tallymq.Out) error {
-				refusal = deep(200, func() error { return call(d.ctx) })
-				return exec(insert(name))
-			})
-			wantText(d.T, refusal, "tallymq.Immediate(ctx)")
-			wantError(d.T, err, refusal)
+		for _, name := range []string{"Publish", "PublishOnce"} {
+			wantText(d.T, s.transact(d.ctx, func(exec execer, _ *tallymq.Out) error {
+				return errors.Join(exec(insert(name)), deep(20, func() error { return d.separateWork(s)[name](d.ctx) }))
+			}), "tallymq.Immediate(ctx)")
 		}
 		equal(d.T, d.effects(), nil)
 		equal(d.T, d.delivered(s.client), nil)
+	})
+}
+
+func TestContextThatOutlivesItsHandlerIsNotRefused(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
+		s := d.store(1, tallymq.Config{})
+		kept := make(chan context.Context, 1)
+		s.handle(tallymq.HandlerOptions{}, func(ctx context.Context, _ execer, _ *tallymq.Delivery, _ *tallymq.Out) error {
+			select {
+			case kept <- context.WithoutCancel(ctx):
+			default:
+			}
+			return nil
+		})
+		d.publish(s.client, "k", "first")
+		stop := d.start(s.run)
+		var later context.Context
+		select {
+		case later = <-kept:
+		case <-d.ctx.Done():
+			d.Fatal("the handler was not called")
+		}
+		stop()
+		for _, call := range d.separateWork(s) {
+			must(d.T, call(later))
+		}
 	})
 }
 
@@ -59,16 +81,16 @@ func TestSeparateWorkFailsItsHandler(t *testing.T) {
 		options := tallymq.HandlerOptions{Retry: tallymq.RetryPolicy{Attempts: 1}}
 		s.handle(options, func(ctx context.Context, exec execer, m *tallymq.Delivery, _ *tallymq.Out) error {
 			call := calls[string(m.Body)]
-			if m.Key == "by goroutine" {
-				call(context.Background())
+			if m.Key == "directly" {
+				call(ctx)
 			} else {
 				onOtherGoroutine(func() error { return call(ctx) })
 			}
 			return exec(insert(m.Key + string(m.Body)))
 		})
 		for name := range calls {
+			d.publish(s.client, "directly", name)
 			d.publish(s.client, "by goroutine", name)
-			d.publish(s.client, "by context", name)
 		}
 		stop := d.start(s.run)
 		for _, letter := range d.deadLetters(2 * len(calls)) {
