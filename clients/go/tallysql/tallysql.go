@@ -5,13 +5,13 @@
 package tallysql
 
 import (
-	"bytes"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
 	"reflect"
-	"runtime/debug"
+	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -174,7 +174,7 @@ func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, 
 // prepareWatched returns a statement whose every run the guard sees.
 func (g *guarded) prepareWatched(ctx context.Context, query string) (*sql.Stmt, error) {
 	// GORM keeps a statement for its own transactions, which take only those of the pool. It calls StmtContext for each run.
-	if bytes.Contains(debug.Stack(), []byte("gorm.io/gorm.(*PreparedStmtTX)")) {
+	if isCalledByGORMCache() {
 		return g.tx.PrepareContext(ctx, query)
 	}
 	stmt, err := g.unwrap().PrepareContext(ctx, query)
@@ -182,6 +182,21 @@ func (g *guarded) prepareWatched(ctx context.Context, query string) (*sql.Stmt, 
 		g.forwarded.Store(stmt, nil)
 	}
 	return stmt, err
+}
+
+// isCalledByGORMCache looks at the nearest callers of PrepareContext, since nothing in GORM's call identifies it.
+func isCalledByGORMCache() bool {
+	var callers [8]uintptr
+	frames := runtime.CallersFrames(callers[:runtime.Callers(4, callers[:])])
+	for {
+		frame, hasMore := frames.Next()
+		if strings.HasPrefix(frame.Function, "gorm.io/gorm.(*PreparedStmtTX)") {
+			return true
+		}
+		if !hasMore {
+			return false
+		}
+	}
 }
 
 func (g *guarded) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
