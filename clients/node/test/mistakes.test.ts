@@ -58,7 +58,7 @@ test("`send` is refused inside a handler's transaction, unless it is immediate",
   const mailer = (await Service.start(t, "driver", { mode: "test", database: noDatabase })).tally;
   const [resumed, resume] = latch();
   let later: Promise<unknown> | undefined;
-  tally.handle("plain", () => tally.send("mails", "plain"));
+  tally.handle("plain", () => tally.send("mails", "plain").catch(() => {}));
   tally.handle("right", async () => {
     await tally.send("mails", "immediate", { immediate: true });
     later = resumed.then(() => tally.send("mails", "later"));
