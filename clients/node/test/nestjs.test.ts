@@ -184,6 +184,26 @@ test("a handler's own rollback of a host's Knex transaction makes a dead letter"
   assert.match(service.logs.join(), /dead letter.*has ended its transaction/);
 });
 
+test("`send` is refused in a host's Knex transaction, and not in a joined context that outlives it", async (t) => {
+  const service = await Service.create(t, "knex");
+  const app = await startWithHost(service);
+  const tally = app.get(Tally);
+  const host = app.get(TransactionHost);
+  const [committed, noteCommit] = latch();
+  let later: Promise<unknown> | undefined;
+  const joined = async () => {
+    await assert.rejects(tally.send(service.topic, "plain"), /`immediate: true`/);
+    later = committed.then(() => tally.send(service.topic, "later", { key: "k" }));
+  };
+  try {
+    await host.withTransaction(() => host.withTransaction(joined));
+    noteCommit();
+    assert.equal(typeof (await later), "string");
+  } finally {
+    await app.close();
+  }
+});
+
 test("a service of nestjs-cls joins the handler's transaction", async (t) => {
   const service = await Service.create(t);
   const { app, tally, host } = await startApplication(t, service, (_, transactionHost) => ({ transactionHost }));
