@@ -17,7 +17,6 @@ from tests.support.project_files import BUILT
 from tests.support.releases import LATEST_RELEASE
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
-SOAK = pytest.mark.soak
 POSTGRES = pytest.mark.needs_postgres
 MARIADB = pytest.mark.needs_mariadb
 GO = pytest.mark.needs_go
@@ -27,10 +26,10 @@ PYTHON314 = pytest.mark.needs_python314
 RUN_S = 1_800
 TODAYS = ("clients", "proto", "tests/support", "tests/clients/java/programs")
 """The folders of the copy that are today's. Python's package is installed, so it is today's too."""
-FIRST_PAGES = ["tests/test_readme.py", "tests/examples/test_testing.py::test_the_example_tests_pass"]
 PYTHON = [
     *(f"tests/examples/test_{name}.py" for name in ("adapters", "bank_demo", "libraries_page", "recipes", "relay")),
     *(f"tests/examples/test_{name}.py" for name in ("short_lived", "table_copy", "tasks", "web_applications")),
+    "tests/examples/test_testing.py::test_the_example_tests_pass",
     "tests/examples/test_webhooks.py",
     "tests/sdk/celery/test_examples.py",
     "tests/sdk/sagas/test_command.py",
@@ -66,19 +65,28 @@ def failures_of(copy, arguments, report):
     return {case.get("name"): "".join(case.itertext()) for case in failed}, {case.get("name") for case in cases}
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        pytest.param(FIRST_PAGES, id="first-pages", marks=pytest.mark.needs_curl),
-        pytest.param(PYTHON, id="python", marks=[SOAK, POSTGRES, MARIADB, PYTHON314]),
-        pytest.param(IN_GO, id="go", marks=[SOAK, POSTGRES, GO]),
-        pytest.param(IN_JAVA, id="java", marks=[SOAK, POSTGRES, MARIADB, JAVA]),
-        pytest.param(["tests/clients/node/test_guide.py"], id="node", marks=[SOAK, POSTGRES, NODE]),
-    ],
-)
-def test_a_program_runs_unchanged_or_fails_with_a_documented_error(copy, arguments, tmp_path):
+def check_programs(copy, arguments, tmp_path):
     failures, names = failures_of(copy, arguments, tmp_path / "report.xml")
     expected = {each.test: each.error for each in breaks.PROGRAMS if each.test in names}
     assert failures.keys() == expected.keys(), "\n".join(failures[name][-4_000:] for name in failures.keys() - expected)
     for name, error in expected.items():
         assert error in failures[name]
+
+
+@pytest.mark.needs_curl
+def test_the_readme_and_the_tutorial_run_unchanged(copy, tmp_path):
+    check_programs(copy, ["tests/test_readme.py"], tmp_path)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        pytest.param(PYTHON, id="python", marks=[POSTGRES, MARIADB, PYTHON314]),
+        pytest.param(IN_GO, id="go", marks=[POSTGRES, GO]),
+        pytest.param(IN_JAVA, id="java", marks=[POSTGRES, MARIADB, JAVA]),
+        pytest.param(["tests/clients/node/test_guide.py"], id="node", marks=[POSTGRES, NODE]),
+    ],
+)
+def test_a_program_runs_unchanged_or_fails_with_a_documented_error(copy, arguments, tmp_path):
+    check_programs(copy, arguments, tmp_path)

@@ -19,6 +19,7 @@ METHODS = [name for name in dir(Admin) if not name.startswith("_")]
 def test_every_administrative_call_is_made_by_a_method():
     folder = Path(tallymq.admin.__file__).parent
     source = "".join(path.read_text() for each in (folder, folder.with_name("_trace")) for path in each.rglob("*.py"))
+    source += (folder.with_name("_base") / "dead_letters.py").read_text()
     calls = admin_pb2.DESCRIPTOR.services_by_name["Admin"].methods
     # A call's path is derived from the name of its request.
     assert [call.name for call in calls if call.input_type.name != f"{call.name}Request"] == []

@@ -88,12 +88,16 @@ def test_a_misspelt_option_is_named_with_the_valid_ones(tmp_path: Path) -> None:
     path = tmp_path / "bank.db"
     with Tally("memory://", service="bank", database=f"sqlite:///{path}") as tally:
         tally.migrate()
-        with closing(sqlite3.connect(path)) as db, tally.transaction(db) as tx:
-            for send in (tally.publish, tally.prepare, tx.publish):
-                with pytest.raises(TypeError, match=says):
-                    send("t", "x", hedaers={})
-                with pytest.raises(TypeError, match="Unknown argument 'compression'"):
-                    send("t", "x", compression="zstd")
+
+        def publish_in_block(*arguments, **options):
+            with closing(sqlite3.connect(path)) as db, tally.transaction(db) as tx:
+                tx.publish(*arguments, **options)
+
+        for send in (tally.publish, tally.prepare, publish_in_block):
+            with pytest.raises(TypeError, match=says):
+                send("t", "x", hedaers={})
+            with pytest.raises(TypeError, match="Unknown argument 'compression'"):
+                send("t", "x", compression="zstd")
 
 
 def test_cancelling_a_receipt_advises_its_id(memory_broker) -> None:

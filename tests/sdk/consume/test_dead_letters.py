@@ -32,7 +32,7 @@ def test_dead_letters_are_listed_and_redriven_for_their_group_only(tally):
     assert admin.redrive_dead_letters(group, topic, reason="od", dry_run=True) == 3
     assert admin.delete_dead_letters(group, topic, message_id=ids[1]) == 1
     later = tally.publish(topic, "later", key="k0").id
-    assert admin.redrive_dead_letters(group, topic, reason="od", rate=1_000) == 2
+    assert admin.redrive_dead_letters(group, topic, reason="od", rate=1_000, include_overtaken=True) == 2
     again = take(tally, topic, group, 3)
     assert {(each.id, each.attempt) for each in again} == {(ids[3], 1), (ids[5], 1), (later, 1)}
     assert [each.id for each in again if each.key == "k0"] == [later, ids[3]]

@@ -70,12 +70,12 @@ async def test_health_says_why_a_node_that_serves_takes_no_writes(instant: Runni
             b'{"status": "ok", "node": "node-1"}\n',
         ),
         (
-            b"GET /metrics?name=x HTTP/1.1\r\nHost: scraped.example\r\nOrigin: https://other.example\r\n\r\n",
+            b"GET /metrics?name=x HTTP/1.1\r\nHost: 10.0.0.7:7072\r\nOrigin: https://other.example\r\n\r\n",
             "text/plain; version=0.0.4; charset=utf-8",
             b"tallymq_calls 1\n",
         ),
     ],
-    ids=["health", "head without host", "json", "metrics from anywhere"],
+    ids=["health", "head without host", "json", "metrics by address"],
 )
 async def test_the_pages_answer_any_probe_and_close(request_bytes: bytes, content_type: str, body: bytes) -> None:
     async with serving() as port:
