@@ -156,7 +156,8 @@ async def test_an_idle_client_finds_the_only_gateway_that_is_not_cut_off(site, r
     second.lose(*lost)
     first.lose(*lost)
     await until(lambda: healthy.watches)
-    assert site.moves == 1
+    # A refresh after the refused watch may reach the healthy gateway before the search moves there.
+    assert site.moves == 1 or (site.moves == 0 and lost == NODES)
 
 
 @pytest.mark.parametrize("site", ["name"], indirect=True)
