@@ -169,7 +169,8 @@ def _exchange_messages(api: Api, name: str, *, answers_check: bool) -> None:
 
 
 def _audit_and_delete(api: Api, name: str) -> None:
-    for kind in ("groups", "topics", "tenants"):
+    # A group that has just polled is in use until its topic is gone.
+    for kind in ("topics", "groups", "tenants"):
         api.call(f"DELETE {kind}/{name}")
     # The leader knows the caller only from the forwarded call.
     records = api.call(f"GET audit?resource={name}")["records"]
