@@ -33,6 +33,8 @@ bound_classes: weakref.WeakKeyDictionary[type, Callable[[Session, FailedPublish]
 _begun: ContextVar[tuple[weakref.ref[SessionTransaction], ...]] = ContextVar("tallymq bound transactions", default=())
 _after_commit: weakref.WeakKeyDictionary[Session, weakref.WeakSet[RootTransaction]] = weakref.WeakKeyDictionary()
 """For each bound session that has committed, the database transactions that it has begun by itself since."""
+_on_connection: weakref.WeakKeyDictionary[Connection, weakref.ref[SessionTransaction]] = weakref.WeakKeyDictionary()
+"""For each connection, the latest transaction that a bound session has begun on it."""
 
 
 def _open_transactions() -> list[SessionTransaction]:
@@ -92,6 +94,19 @@ def _note_bound_transaction(session: Session, transaction: SessionTransaction, *
 def _note_write(session: Session, *_event: object) -> None:
     if (transaction := session.get_transaction()) is not None:
         _note_bound_transaction(session, transaction)
+
+
+# Unlike do_orm_execute, the connection also sees the statements of `session.connection()`.
+@event.listens_for(Session, "after_begin")
+def _watch_statements(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
+    if transaction.parent is None and _is_bound(session):
+        _on_connection[connection] = weakref.ref(transaction)
+        listen_on(connection, "before_cursor_execute", _note_statement)
+
+
+def _note_statement(connection: Connection, *_statement: object) -> None:
+    if (transaction := _on_connection[connection]()) and transaction.is_active:
+        _note_bound_transaction(transaction.session, transaction)
 
 
 def _is_bound(session: Session) -> bool:

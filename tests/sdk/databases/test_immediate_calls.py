@@ -5,7 +5,7 @@ import unittest
 from datetime import timedelta
 
 import pytest
-from sqlalchemy import event
+from sqlalchemy import event, text
 
 from tallymq import ConfigurationError, Retry
 from tests.support.sdk.adapter_clients import Running, books, client, only
@@ -94,12 +94,16 @@ async def test_a_listener_of_after_commit_may_publish(kit, memory_broker):
 
 
 @only("sqlalchemy-session-pysqlite")
-@pytest.mark.parametrize("use", ["add", "flush"])
+@pytest.mark.parametrize("use", ["add", "flush", "execute", "connection"])
 async def test_a_transaction_that_began_in_another_context_counts_too(kit, memory_broker, use):
     async with Running(client(kit, memory_broker), kit) as tally, entered(kit.sessions()) as session:
         account = contextvars.copy_context().run(session.get, Account, "it")
         if use == "add":
             session.add(Account(id="new", balance=0))
+        elif use == "execute":
+            session.execute(text(SUBTRACT))
+        elif use == "connection":
+            session.connection().execute(text(SUBTRACT))
         else:
             account.balance = 0
             session.flush()
