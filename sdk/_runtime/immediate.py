@@ -10,7 +10,10 @@ from collections.abc import Callable, Iterable
 from tallymq._db.guard import current_guards
 from tallymq.exceptions import ConfigurationError
 
-PUBLISH_HINT = "Write publish(db, topic, body), or add immediate=True if the message is meant to survive a rollback."
+PUBLISH_HINT = (
+    "Write publish(db, topic, body) and commit, even if the transaction only reads. Or add immediate=True if the "
+    "message is meant to survive a rollback."
+)
 CANCEL_HINT = "Call cancel() after the commit, or add immediate=True if it is meant to survive a rollback."
 
 Fail = Callable[[Exception], None]

@@ -123,7 +123,8 @@ def begin(work: UnitOfWork, policy: Policy) -> Flow[None]:
     if guard_of(work.connection) or (yield work.adapter.in_transaction(work.connection)):
         raise ConfigurationError(
             "The connection is in a transaction already.",
-            hint="Commit or roll back first: the block must contain the whole transaction.",
+            hint="The block must contain the whole transaction. If the connection has only read, as to authenticate a "
+            "user, call commit() just before the block. Move earlier writes into the block.",
         )
     # Open the runtime before BEGIN. Its startup probes need a connection, and after BEGIN this block may hold the last
     # connection of a pooler.

@@ -384,6 +384,8 @@ def _roll_back_markers(driver: Any, entry: ConnectionPoolEntry | None, state: Po
 
 def _has_forgotten_commit(session: Session, pending: _Pending) -> bool:
     """Return whether a session ends without an error, and drops messages that followed its last commit."""
+    # A session that has never committed may be right to drop its messages: a view can publish and then abort(404).
+    # Flask's teardown and an async session's close() see no exception then, and an error would turn the 404 into a 500.
     if pending.is_outcome_known or _HAS_COMMITTED not in session.info or sys.exception() is not None:
         return False
     begun = session.info.get(_ENGINES, {}).values()

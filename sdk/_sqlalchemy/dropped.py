@@ -13,8 +13,9 @@ is_reported_elsewhere = ContextVar("tallymq dropped messages are reported elsewh
 """True while Celery's support publishes. It sends or reports the tasks of a closed session itself."""
 
 _DROPPED = (
-    "%s:%d published a message that was not sent, because its session ended without another commit. Publish before "
-    "commit(), or commit again. To discard a message on purpose, call rollback()"
+    "%s:%d published a message that was not sent, because its session ended without committing it. Call commit() "
+    "after the publish, even if the session only reads. If an earlier call commits by itself, put "
+    "`with tally.transaction(session):` around both. To discard a message on purpose, call rollback()"
 )
 
 
@@ -34,5 +35,6 @@ def after_last_commit() -> ConfigurationError:
     return ConfigurationError(
         "A message was published after the session's last commit, and was not sent. What the session has committed "
         "stays.",
-        hint="Publish before commit(), or commit again. To discard a message on purpose, call rollback().",
+        hint="Put `with tally.transaction(session):` around the code that commits and the publish, or publish before "
+        "commit(). To discard a message on purpose, call rollback().",
     )

@@ -4,6 +4,7 @@ import gc
 from contextlib import suppress
 
 import pytest
+from flask import Flask, abort
 from sqlalchemy import create_engine, text
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
@@ -65,7 +66,7 @@ def test_a_message_after_the_last_commit_raises_and_the_session_stays_usable(mem
         session.commit()
         tally.publish(session, "users", "dropped")
         session.execute(text("SELECT 1"))
-        with pytest.raises(ConfigurationError, match="after the session's last commit"):
+        with pytest.raises(ConfigurationError, match=r"(?s)after the session's last commit.*tally\.transaction"):
             getattr(session, ending)()
         assert engine.pool.checkedout() == 0
         tally.publish(session, "users", "sent")
@@ -92,6 +93,45 @@ def test_a_teardown_may_discard_changes_together_with_their_message(memory_broke
             actions[step]()
         scoped.remove()
         assert not scoped.registry.has()
+    engine.dispose()
+
+
+def test_a_view_that_only_reads_is_told_to_commit_and_may_abort_instead(memory_broker, path, caplog):
+    engine = create_engine(f"sqlite:///{path}")
+    scoped = scoped_session(sessionmaker(engine))
+    app = Flask(__name__)
+    app.testing = True
+    app.teardown_appcontext(lambda _error: scoped.remove())
+
+    @app.get("/<how>")
+    def view(how):
+        scoped.execute(text("SELECT 1"))
+        if how == "plain":
+            tally.publish("users", how)
+        tally.publish(scoped, "users", how)
+        if how == "missing":
+            abort(404)
+        scoped.commit()
+        return ""
+
+    with Tally(memory_broker.url, service="bank", database=engine) as tally:
+        tally.bind(scoped)
+        with pytest.raises(ConfigurationError, match=r"publish\(db, topic, body\) and commit"):
+            app.test_client().get("/plain")
+        assert app.test_client().get("/missing").status_code == 404
+        assert app.test_client().get("/advised").status_code == 200
+        memory_broker.wait_until_idle()
+    engine.dispose()
+    assert [each.text() for each in memory_broker.messages("users")] == ["advised"]
+    assert "Call commit() after the publish" in caplog.text
+
+
+def test_a_block_tells_a_session_that_has_only_read_what_to_do(memory_broker, path):
+    engine = create_engine(f"sqlite:///{path}")
+    with Tally(memory_broker.url, service="bank", database=engine) as tally, sessionmaker(engine)() as session:
+        session.execute(text("SELECT 1"))
+        with pytest.raises(ConfigurationError, match=r"only read.*call commit\(\)"), tally.transaction(session):
+            pytest.fail("the block has begun")
     engine.dispose()
 
 
