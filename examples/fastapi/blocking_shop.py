@@ -2,10 +2,11 @@
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from typing import Annotated
 
-from fastapi import FastAPI, Request
+from fastapi import Depends, FastAPI, Header, HTTPException, Request
 from sqlalchemy.orm import sessionmaker
 from sqlmodel import Field, Session, SQLModel, create_engine
 
@@ -19,6 +20,11 @@ class Purchase(SQLModel, table=True):
     id: int | None = Field(default=None, primary_key=True)
     quantity: int
     shipped: int = 0
+
+
+class Customer(SQLModel, table=True):
+    token: str = Field(primary_key=True)
+    usual_quantity: int
 
 
 def ship(message: Message, db: Session) -> None:
@@ -64,3 +70,34 @@ def buy(quantity: int, request: Request) -> int | None:
 def show(number: int) -> Purchase | None:
     with Session(engine) as session:
         return session.get(Purchase, number)
+
+
+def open_session() -> Iterator[Session]:
+    with Session(engine) as session:
+        yield session
+
+
+Database = Annotated[Session, Depends(open_session)]
+
+
+def current_customer(token: Annotated[str, Header()], session: Database) -> Customer:
+    if (customer := session.get(Customer, token)) is None:
+        raise HTTPException(401)
+    return customer
+
+
+def create_purchase(session: Session, quantity: int) -> Purchase:
+    purchase = Purchase(quantity=quantity)
+    session.add(purchase)
+    session.commit()
+    return purchase
+
+
+@app.post("/refills")
+def refill(customer: Annotated[Customer, Depends(current_customer)], session: Database, request: Request) -> int | None:
+    tally = request.state.tally
+    session.commit()  # Ends the transaction in which current_customer has read.
+    with tally.transaction(session):
+        purchase = create_purchase(session, customer.usual_quantity)
+        tally.publish(session, "purchases", {"id": purchase.id})
+    return purchase.id
