@@ -79,6 +79,8 @@ def reject_unstarted(result: object) -> None:
     if isinstance(result, list | tuple) and (unstarted := [each for each in result if _is_unstarted(each)]):
         raise TypeError(f"The call returned {unstarted[0].__qualname__}() in a list, so it did not run. Await it.")
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        if result.__name__ == "<genexpr>":
+            raise TypeError("The call returned a generator expression, so its work did not run. Write a for loop.")
         raise TypeError(f"{result.__qualname__} returned a generator, so its body did not run. Remove the yield.")
 
 

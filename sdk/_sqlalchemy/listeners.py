@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from sqlalchemy.orm import InstanceState, Session
 
 from tallymq._base.call_sites import CallSite, call_site
+from tallymq._base.callables import name_of
 from tallymq._db import patches
 from tallymq._db.guard import Guard, repeats
 from tallymq._db.guard.history import History
@@ -22,7 +23,7 @@ from tallymq._sqlalchemy.listener_inputs import Collected
 
 _OUT_OF_STEP = (
     "%s:%d: a session commits again inside one transaction, so its before_commit listeners run twice, and after_commit "
-    "once. If they pass objects on, they must add to what they have, or the client needs guard=False"
+    "once. If they pass objects on, they must add to what they have"
 )
 _PUBLISHED_TWICE = (
     "A session's before_commit listeners have published a message twice. Let them clear the events that they have "
@@ -30,7 +31,7 @@ _PUBLISHED_TWICE = (
 )
 _OVERWRITTEN = (
     "A session's before_commit listeners have replaced what they had collected for after_commit, which runs only at "
-    "the end. Let them add to what they have"
+    "the end. Let the listener {name} ({site.file}:{site.line}) add to what it has"
 )
 
 
@@ -101,16 +102,22 @@ class CommitListeners:
         before = Collected(self._session)
         if previous is not None and is_repeat and before.ids <= previous.left.ids:
             return
+        waiting = previous.passed_on & before.objects if previous is not None and self.are_paired else set()
+        replacer = None
         with repeats.recording() as published:
             for listener in listeners:
                 listener(self._session)
+                # A later listener may put the objects back.
+                is_intact = not waiting or waiting <= Collected(self._session).objects
+                replacer = None if is_intact else replacer or listener
         after = Collected(self._session)
         if previous is not None and (is_repeat or self.are_paired):
             # With real commits, after_commit would have taken what the previous run has left.
             if published & previous.published and previous.left.ids & before.ids:
                 raise self._guard.state.refuse_imitation(_PUBLISHED_TWICE)
-            if self.are_paired and (previous.passed_on & before.objects) - after.objects:
-                raise self._guard.state.refuse_imitation(_OVERWRITTEN)
+            if replacer is not None:
+                reason = _OVERWRITTEN.format(name=name_of(replacer), site=_site_of(replacer))
+                raise self._guard.state.refuse_imitation(reason)
         if self.have_run and self.are_paired:
             _site_of(listeners[0]).log_once(logging.WARNING, _OUT_OF_STEP)
         self._session.flush()

@@ -117,14 +117,18 @@ def test_a_generator_function_is_rejected_at_registration(memory_broker, functio
         tally.check("t")(function)
 
 
-@pytest.mark.parametrize("function", [generator, async_generator])
-def test_a_hidden_generator_fails_its_message_and_claims_nothing(memory_broker, path, function):
+@pytest.mark.parametrize(
+    ("function", "advice"),
+    [(generator, "yield"), (async_generator, "yield"), (lambda message: (each for each in message.body), "for loop")],
+)
+def test_a_hidden_generator_fails_its_message_and_claims_nothing(memory_broker, path, function, advice):
     with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
         tally.consumer("t", group="g", retry=Retry(1))(lambda message, db: function(message))
         tally.publish("t", "lost?")
         tally.start()
         (letter,) = wait_for("the dead letter", lambda: memory_broker.dead_letters("t", "g"))
     assert "returned a generator" in letter.reason
+    assert advice in letter.reason
     assert sqlite3.connect(path).execute("SELECT count(*) FROM tallymq_inbox").fetchone() == (0,)
 
 

@@ -125,9 +125,13 @@ def open_two_accounts(db):
 
 
 def test_a_listener_that_replaces_the_objects_for_after_commit_is_refused(run, sessions):
-    event.listen(sessions, "before_commit", lambda db: db.info.update(new=list(db.new)))
+    def note_new(db):
+        db.info["new"] = list(db.new)
+
+    for listener in (lambda _db: None, note_new, lambda _db: None):
+        event.listen(sessions, "before_commit", listener)
     event.listen(sessions, "after_commit", lambda db: db.info.pop("new", None))
-    with pytest.raises(ConfigurationError, match="replaced what they had collected"):
+    with pytest.raises(ConfigurationError, match=r"replaced what they had collected.*note_new \(.*test_repeated_l"):
         run(open_two_accounts)
 
 
