@@ -102,6 +102,26 @@ func TestSeparateWorkFailsItsHandler(t *testing.T) {
 	})
 }
 
+func TestPlainPublishIsRefusedInHandlerWithoutItsContext(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
+		s := d.store(1, tallymq.Config{})
+		calls := d.separateWork(s)
+		options := tallymq.HandlerOptions{Retry: tallymq.RetryPolicy{Attempts: 1}}
+		s.handle(options, func(_ context.Context, exec execer, m *tallymq.Delivery, _ *tallymq.Out) error {
+			return errors.Join(exec(insert(m.Key)), deep(20, func() error { return calls[m.Key](context.Background()) }))
+		})
+		d.publish(s.client, "Publish", "in")
+		d.publish(s.client, "PublishOnce", "in")
+		stop := d.start(s.run)
+		for _, letter := range d.deadLetters(2) {
+			wantText(d.T, letter.Reason, "tallymq.Immediate(ctx)")
+		}
+		stop()
+		equal(d.T, d.effects(), nil)
+		equal(d.T, d.delivered(s.client), nil)
+	})
+}
+
 func TestWorkBesideTransactionIsNotRefused(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
 		s := d.store(3, tallymq.Config{})
