@@ -38,7 +38,7 @@ export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
 	soak-chaos soak-product static-checks conventions soak-python314 catalogue \
-	figures oldest-drivers agents python312 python313 long-guard312 long-guard313 long-guard314
+	figures oldest-drivers agents python312 python313 guard-python312 guard-python313
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -178,7 +178,7 @@ long: .venv/installed ## The other tests of CI: real clusters, databases and fau
 ifdef ARGS
 	@$(PYTEST) -m 'long and not soak' -rA $(ARGS)
 else
-	@$(call run_parts,long,tests guard312 guard313 guard314 faults simulator)
+	@$(call run_parts,long,tests faults simulator)
 endif
 
 long-tests: .venv/installed
@@ -191,7 +191,7 @@ needs = [ -e build/$(1)/bin/python ] || { echo 'Skipped: needs `make $(1)`'; exi
 GUARD_FILES = $(sort $(wildcard $(patsubst %,tests/sdk/databases/test_%.py, \
 	*guard* process_wide_changes commits_by_user_code *savepoints rolled_back_*)))
 
-long-guard312 long-guard313 long-guard314: long-guard%: .venv/installed
+guard-python312 guard-python313: guard-python%: .venv/installed
 	@$(call needs,python$*); $(IN_MEMORY) build/python$*/bin/python $(RUN_PYTEST) $(QUICK) $(GUARD_FILES)
 
 catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=connection, oldest or released)
@@ -216,9 +216,9 @@ soak-tests: .venv/installed
 	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql and not needs_newest and not needs_packaging' \
 		--ignore tests/hosts --durations 12 $(IN_PARALLEL)
 
-# The quick tests of the SDK, and the guard's slow ones.
+# The quick tests of the SDK, and the guard's slow ones. Python 3.12 and 3.13 get only the guard's quick ones.
 PYTEST314 := build/python314/bin/python $(RUN_PYTEST)
-soak-python314: .venv/installed
+soak-python314: .venv/installed guard-python312 guard-python313
 	@$(call needs,python314); $(call install_into,python314) mysqlclient; \
 	$(IN_MEMORY) $(PYTEST314) $(QUICK) tests/sdk $(IN_PARALLEL); \
 	$(IN_MEMORY) $(PYTEST314) -m '(long or soak) and not needs_mysql' $(GUARD_FILES) $(IN_PARALLEL)
