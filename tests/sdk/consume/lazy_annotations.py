@@ -115,7 +115,7 @@ def test_django_registers_a_handler():
 
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
     django.conf.settings.configure(TALLYMQ={"URL": "memory://"}, DATABASES={"default": database})
-    assert tallymq.django.consumer("orders", group="store")(handle) is handle
+    assert tallymq.django.consumer("orders", group="store", inbox=False)(handle) is handle
 
 
 def test_the_worker_calls_a_factory():
