@@ -13,9 +13,22 @@ class FailingProgram(NamedTuple):
     step: str
 
 
-PROGRAMS: list[FailingProgram] = []
+PROGRAMS = [
+    FailingProgram(
+        test="test_the_copy_equals_its_source[postgresql-mariadb-1]",
+        error="Pass --expect-rows",
+        step="as the table-copy recipe does",
+    ),
+]
 
-SURFACE: dict[str, str] = {}
+SURFACE = {
+    "cli tallymq sink --expect-rows range": "`--expect-rows any`",
+    "cli tallymq sink --reading choices": "`--reading 0.3` and `0.4` are now",
+    "django tasks option atomic default": "Django's tasks must state `ATOMIC`",
+    "python tallymq.AsyncTally()": "TCP timeout is 30 s",
+    "python tallymq.Tally()": "TCP timeout is 30 s",
+    "setting dead_letters_kept_ms default": "Dead letters no longer expire by default",
+}
 """The step for each fact of the last release's surface that has changed."""
 
 

@@ -12,7 +12,7 @@ import typing
 import click
 
 from tests.compatibility import internals
-from tests.compatibility.comparison import bases, signature
+from tests.compatibility.comparison import REQUIRED, bases, signature
 from tests.proto import fingerprint
 
 # Public names besides each module's __all__.
@@ -157,7 +157,9 @@ def _tasks() -> dict:
     found = {"django tasks migrations": {"at_least": names}}
     for what, path in internals.TASK_OPTIONS.items():
         fields = dataclasses.fields(pkgutil.resolve_name(path))
-        found |= {f"{what} option {each.name} default": each.default for each in fields}
+        for each in fields:
+            is_required = each.default is dataclasses.MISSING
+            found[f"{what} option {each.name} default"] = REQUIRED if is_required else each.default
     return found
 
 

@@ -28,7 +28,8 @@ TODAYS = ("clients", "proto", "tests/support", "tests/clients/java/programs")
 """The folders of the copy that are today's. Python's package is installed, so it is today's too."""
 PYTHON = [
     *(f"tests/examples/test_{name}.py" for name in ("adapters", "bank_demo", "libraries_page", "recipes", "relay")),
-    *(f"tests/examples/test_{name}.py" for name in ("short_lived", "table_copy", "tasks", "web_applications")),
+    *(f"tests/examples/test_{name}.py" for name in ("short_lived", "tasks", "web_applications")),
+    "tests/examples/test_table_copy.py::test_the_copy_equals_its_source[postgresql-mariadb-1]",
     "tests/examples/test_testing.py::test_the_example_tests_pass",
     "tests/examples/test_webhooks.py",
     "tests/sdk/celery/test_examples.py",

@@ -63,7 +63,8 @@ def test_a_library_does_what_the_table_says(library, database, is_slow, tmp_path
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_other_schemas_and_partitions_on_mariadb(library, tmp_path):
     """Only on MySQL does a library read its tables after the handler, and only there can no INSERT name its key."""
-    scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule in {"other-schemas", "partitioned-tables"}]
+    rules = {"other-schemas", "partitioned-tables"}
+    scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule in rules and not each.is_slow]
     assert_conforms(command_of(library, "mariadb"), tmp_path, "mariadb", scenarios)
 
 

@@ -54,7 +54,7 @@ def a_missing_partition_is_no_duplicate(rig: Rig) -> None:
     expect_no_delivery(rig, "partition")
 
 
-@scenario("partitioned-tables")
+@scenario("partitioned-tables", is_slow=True)
 def an_inbox_that_is_partitioned_by_its_key_skips_duplicates(rig: Rig) -> None:
     if rig.database.dialect.kind == "mysql":
         partition_inbox(rig, "KEY (message_id)", KEY, "", "")

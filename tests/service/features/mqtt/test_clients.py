@@ -274,6 +274,7 @@ def test_tls_requires_the_client_certificate(tmp_path):
     with Cluster.create(tmp_path, 1, SETTINGS | tls | {"listen_mqtt": f"127.0.0.1:{port}"}) as cluster:
         cluster.nodes[0].certificates = device
         cluster.start()
+        cluster.create_topic("a")
         trusting = f"-t a -q 1 --cafile {device.ca}"
         certified = f"{trusting} --cert {device.certificate} --key {device.key}"
         run(*mosquitto("pub", port, 311, f"{certified} -r -m certified"))
