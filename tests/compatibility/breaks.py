@@ -15,6 +15,11 @@ class FailingProgram(NamedTuple):
 
 PROGRAMS = [
     FailingProgram(
+        test="test_the_worker_of_django_waits_for_the_broker_and_can_be_stopped_meanwhile",
+        error="takes no db",
+        step="a handler without `db` must say `inbox=False`",
+    ),
+    FailingProgram(
         test="test_the_copy_equals_its_source[postgresql-mariadb-1]",
         error="Pass --expect-rows",
         step="as the table-copy recipe does",

@@ -13,7 +13,6 @@ import pytest
 from tests.compatibility import breaks
 from tests.compatibility.releases import python_environment, unpack_commit
 from tests.support.paths import ROOT
-from tests.support.project_files import BUILT
 from tests.support.releases import LATEST_RELEASE
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
@@ -26,6 +25,7 @@ PYTHON314 = pytest.mark.needs_python314
 RUN_S = 1_800
 TODAYS = ("clients", "proto", "tests/support", "tests/clients/java/programs")
 """The folders of the copy that are today's. Python's package is installed, so it is today's too."""
+BUILT = ("__pycache__", "build", "dist", "generated", "node_modules", "target")
 PYTHON = [
     *(f"tests/examples/test_{name}.py" for name in ("adapters", "bank_demo", "libraries_page", "recipes", "relay")),
     *(f"tests/examples/test_{name}.py" for name in ("short_lived", "tasks", "web_applications")),
@@ -47,7 +47,7 @@ def copy(tmp_path_factory):
     unpack_commit(LATEST_RELEASE, folder)
     for name in TODAYS:
         shutil.rmtree(folder / name)
-        shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns(*BUILT, "build"))
+        shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns(*BUILT))
     (folder / ".git").symlink_to(ROOT / ".git")
     (folder / "build").symlink_to(ROOT / "build")
     # It names the library's version, which is the one change that a user makes.
