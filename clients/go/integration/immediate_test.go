@@ -133,7 +133,7 @@ func TestWorkBesideTransactionIsNotRefused(t *testing.T) {
 				own["Publish"](tallymq.Immediate(d.ctx)),
 				own["Transact"](tallymq.Immediate(d.ctx)),
 				onOtherGoroutine(func() error { return own["PublishOnce"](d.ctx) }), // as another request does
-				foreign["Publish"](d.ctx),
+				foreign["Publish"](tallymq.Immediate(d.ctx)),
 				foreign["Transact"](d.ctx),
 				exec(insert("outer")),
 			)
