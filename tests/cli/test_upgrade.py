@@ -16,6 +16,7 @@ def cluster_of(*upgrades):
     for answer, upgrade in zip(whole.answers, upgrades, strict=True):
         if upgrade is not OLD:
             answer.report.upgrade.CopyFrom(upgrade)
+            answer.report.setup.SetInParent()
     return whole
 
 
