@@ -477,12 +477,12 @@ class Admin:
     def redrive_dead_letters(self, request: pb.RedriveDeadLettersRequest) -> pb.HandledDeadLetters:
         """Requeue a page of dead letters."""
         page = self._dead_letter_page(request)
+        page.mark_overtaken(check := self._check_overtaken(request.group, request.topic, page.letters))
         if self._topic(request.topic).ordered_by_key and not request.include_overtaken:
-            return self.redrive_unless_overtaken(request)
-        page.mark_overtaken(self._check_overtaken(request.group, request.topic, page.letters))
+            page.leave_out_overtaken(check)
         return self._remove_dead_letters(page, None if request.dry_run else page.redrive_command())
 
-    def redrive_unless_overtaken(self, request: dead_letters.RedriveRequest) -> pb.HandledDeadLetters:
+    def redrive_unless_overtaken(self, request: pb.RedriveUnlessOvertakenRequest) -> pb.HandledDeadLetters:
         """Requeue those dead letters of a page that are known not to be overtaken."""
         page = self._dead_letter_page(request)
         page.mark_overtaken(check := self._check_overtaken(request.group, request.topic, page.letters))
