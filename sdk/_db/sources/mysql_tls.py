@@ -72,7 +72,7 @@ def _prefers_tls(arguments: dict[str, Any]) -> bool:
 
 @functools.cache
 def _unverified_context() -> ssl.SSLContext:
-    """PREFERRED encrypts, but verifies nothing: whoever could pose as the server could also offer no TLS."""
+    """PREFERRED encrypts, but verifies nothing: a host that poses as the server could also offer no TLS."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

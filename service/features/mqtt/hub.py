@@ -82,7 +82,8 @@ class Hub:
             if principal.name or name in self._latest:
                 # A caller that is refused must end no session. All anonymous callers have one name, on any host.
                 await self._update_access(session, principal)
-            previous, self._latest[name] = self._latest.get(name), (session, closed)
+            previous = self._latest.get(name)
+            self._latest[name] = (session, closed)
             if previous is not None:
                 # Let it save its last progress, so that nothing is delivered twice.
                 previous[0].end(Refused(Error.SESSION_TAKEN_OVER))

@@ -130,10 +130,10 @@ export class Resolver {
  * sees no uncommitted marker of theirs, and its fence would abort them. A later look may reach their own member.
  */
 async function findHidden(db: Session, halves: readonly Half[]): Promise<Set<Half>> {
-  const spared = halves.filter(({ origin }) => origin && Date.now() < origin.untilMs);
-  if (spared.length === 0) return new Set();
+  const recent = halves.filter(({ origin }) => origin && Date.now() < origin.untilMs);
+  if (recent.length === 0) return new Set();
   const [key] = await db.row(sql`SELECT ${identityKey(db)} AS a`, ["a"]);
-  const remote = spared.filter(({ origin }) => origin?.key !== key);
+  const remote = recent.filter(({ origin }) => origin?.key !== key);
   if (remote.length === 0) return new Set();
   // The members share an id. After a failover the id is new, and the old server's transactions have ended.
   const { id } = await identify(db);
