@@ -26,8 +26,8 @@ import psutil
 
 from benchmarks.measure import module
 from benchmarks.processes import CORES, confine
+from tallymq.cli.bench.load.offer import KINDS
 from tallymq.cli.capacity import model, sources
-from tallymq.load.offer import KINDS
 from tests.support.nodes import Cluster
 
 NODES = 3

@@ -21,7 +21,7 @@ import psutil
 
 from benchmarks.frames import FrameMaker
 from benchmarks.load import Produce
-from tallymq.load.pace import closed_loop
+from tallymq.cli.bench.load.pace import closed_loop
 from tallymq.service.fronts.http.console.pages import NAVIGATION
 from tallymq.service.fronts.http.console.visit import url
 from tests.console.api import Api

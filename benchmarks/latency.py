@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from tallymq.load.latency import Latencies
+from tallymq.cli.bench.load.latency import Latencies
 
 
 def percentile(sorted_values: Sequence[float], fraction: float) -> float:
@@ -29,7 +29,7 @@ class Window:
             self.latencies.note(latency)
 
     def summary(self, seconds: float, cpu_seconds: float) -> dict[str, object]:
-        """Return the results in the format of `tallymq.load`."""
+        """Return the results in the format of `tallymq.cli.bench.load`."""
         return {
             "operations": self.operations,
             "body_bytes": self.body_bytes,

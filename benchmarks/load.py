@@ -19,7 +19,7 @@ from benchmarks.frames import FrameMaker
 from benchmarks.latency import Window
 from benchmarks.loops import run_generator
 from benchmarks.routes import find_leaders, open_channel
-from tallymq.load.pace import One, closed_loop, open_loop
+from tallymq.cli.bench.load.pace import One, closed_loop, open_loop
 from tallymq.proto import messaging_pb2
 
 GROUP = "bench-producers"

@@ -12,7 +12,7 @@ import time
 
 from benchmarks.latency import Window
 from tallymq import AsyncTally, Decision, HalfMessage, Message
-from tallymq.load.pace import open_loop
+from tallymq.cli.bench.load.pace import open_loop
 
 BODY = struct.Struct("d1016x")
 """1 KiB that starts with the due time."""

@@ -13,7 +13,7 @@ import psutil
 
 from benchmarks.sampling import Sample, Used
 from benchmarks.works import Work
-from tallymq.load.result import joined
+from tallymq.cli.bench.load.result import joined
 
 # A run counts as disturbed if other processes used more than this many cores.
 OTHERS_CORES_MAX = 0.1

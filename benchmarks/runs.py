@@ -24,7 +24,7 @@ from benchmarks.sampling import Sample, Used
 from benchmarks.transfers.banks import Banks
 from benchmarks.transfers.job import Job
 from benchmarks.works import SHARDS, Work
-from tallymq.load.offer import Offer
+from tallymq.cli.bench.load.offer import Offer
 from tests.support.needs import missing_postgres
 from tests.support.nodes import Cluster
 from tests.support.servers import Postgres
@@ -428,7 +428,7 @@ class Runs:
     def _load_once(self, cluster: Cluster, work: Work, topic: str) -> Figures:
         options, line = self.options, ""
         if work.kind == "callers":
-            command = module("tallymq.load")
+            command = module("tallymq.cli.bench.load")
             offer = Offer(
                 cluster.url, "transactions", topic, work.body_bytes, work.in_flight, work.rate, options.seconds,
                 options.warm_up_s,

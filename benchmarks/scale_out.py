@@ -20,7 +20,7 @@ from typing import NamedTuple
 from benchmarks.compiled import build_generator
 from benchmarks.measure import limit_s, run_load
 from tallymq import Tally
-from tallymq._cluster.shard_advice import shards_for
+from tallymq._shared.cluster.shard_advice import shards_for
 from tests.compatibility.releases import export
 from tests.support.nodes import Cluster
 from tests.support.operating import Operated

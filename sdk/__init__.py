@@ -16,14 +16,13 @@ The API:
 The implementation:
     - `_runtime` assembles a client from `_produce`, `_consume`, `_transactions`, `_outbox`, `_inbox` and `_pruning`.
     - `_transport` reaches the broker. `_db` reaches the application's database, with `_sqlalchemy` for that library.
-    - `_backup`, `_cluster` and `_trace` do the work behind `admin`.
-    - `_base`, `_decoding` and `_optional` are helpers. `_extensions` and `_kombu` connect the optional packages.
-    - `cli` is the command line, and `relay`, `sink` and `load` implement its commands `relay`, `sink` and `bench`.
+    - `_shared` has the work behind `admin` that the server shares. `_base` has what every part uses.
+    - `cli` is the command line. `_relay` and `_sink` implement its commands `relay` and `sink`.
 """
 
 from __future__ import annotations
 
-from tallymq._extensions import register as _register
+from tallymq._base.extensions import register as _register
 
 # Defined here because importing `typing` would take longer than the rest of this file.
 TYPE_CHECKING = False

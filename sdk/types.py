@@ -441,7 +441,7 @@ class _Readable:
             transfer = message.as_(Transfer)
             prices = message.as_(list[Decimal])
         """
-        from tallymq._decoding import Mismatch, decode
+        from tallymq._base.decoding import Mismatch, decode
 
         if target is bytes:
             return self.body

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from tallymq.admin import AccessKey
 from tallymq.admin.access import key_fields
-from tallymq.load.offer import KINDS, Offer
-from tallymq.load.work import Load
+from tallymq.cli.bench.load.offer import KINDS, Offer
+from tallymq.cli.bench.load.work import Load
 from tallymq.proto import FORWARD_KEY, FORWARD_TO_LEADER, admin_pb2, admin_pb2_grpc
 from tests.support.credentials import SECONDS, enable_authorization
 from tests.support.nodes import Cluster

@@ -23,7 +23,7 @@ import psycopg
 
 from benchmarks.transfers.job import ACCOUNTS, DEBIT, HOT_ACCOUNTS, Job, Run
 from tallymq import AsyncTally, Tally
-from tallymq.load.latency import Latencies
+from tallymq.cli.bench.load.latency import Latencies
 
 GROUP = "source"
 ENQUEUE = "INSERT INTO outbox (body) VALUES (%s)"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from tallymq._optional import load
+from tallymq._base.optional import load
 from tallymq.exceptions import ConfigurationError, DecodeError
 from tallymq.proto import messaging_pb2
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from tallymq._extensions import load_extension
-from tallymq._optional import load
+from tallymq._base.extensions import load_extension
+from tallymq._base.optional import load
 
 MEMORY = "memory://"
 ADDRESS_HINT = "Write tally://host:port,host:port, or memory://."

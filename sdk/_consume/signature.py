@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from tallymq._base.callables import function_of, name_of, read_signature
-from tallymq._decoding import check_target
+from tallymq._base.decoding import check_target
 from tallymq.exceptions import ConfigurationError, DecodeError
 from tallymq.types import HalfMessage, Message, Reject
 

@@ -11,12 +11,12 @@ from collections.abc import Callable, Generator
 from typing import Any, TypeVar, cast
 
 from tallymq._base import flows
+from tallymq._base.extensions import load_extension
 from tallymq._base.flows import Flow
 from tallymq._db import durability, errors
 from tallymq._db.guard import Hooks, Policy, undone
 from tallymq._db.guard.routing import Need, route
 from tallymq._db.steps import Rows, Statement
-from tallymq._extensions import load_extension
 from tallymq.exceptions import ConfigurationError
 
 Result = TypeVar("Result")

@@ -7,7 +7,7 @@ import os
 import re
 from pathlib import Path
 
-from tallymq._optional import load
+from tallymq._base.optional import load
 from tallymq.databases.schema import statements, table_names
 from tallymq.exceptions import ConfigurationError
 

@@ -16,8 +16,8 @@ Internally, `_calls` runs a method, `_reading` turns a reply into a result, `_no
 `tallymq.memory.admin`.
 """
 
-from tallymq._cluster.health import Finding
-from tallymq._cluster.zones import ZoneLoss
+from tallymq._shared.cluster.health import Finding
+from tallymq._shared.cluster.zones import ZoneLoss
 from tallymq.admin.access import AccessKey, AuthStatus, ExpiringCredential, Grant, PermissionCheck, User, UserKey
 from tallymq.admin.audit import AuditRecord
 from tallymq.admin.backups import Backup, BackupPruning, BackupRun

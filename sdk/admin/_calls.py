@@ -13,7 +13,7 @@ from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.credential import check_local
 from tallymq._base.settings import check_count as check_count
-from tallymq._cluster.survey import Survey
+from tallymq._shared.cluster.survey import Survey
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import Channels, Reply
 from tallymq._transport.servers import Servers

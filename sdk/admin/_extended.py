@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any
 
 from tallymq._base.dead_letters import Walk
-from tallymq._cluster.lag import lag_item
-from tallymq._cluster.survey import Survey
-from tallymq._trace.search import Query, Search
+from tallymq._shared.cluster.lag import lag_item
+from tallymq._shared.cluster.survey import Survey
+from tallymq._shared.message_search.search import Query, Search
 from tallymq.admin._calls import operation
 from tallymq.admin._nodes import PAGE
 from tallymq.admin._publishing import STORED_ONCE_S, Publisher

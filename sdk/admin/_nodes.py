@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.settings import Forwarding
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq._transport.channel import ADMIN, FORWARDING, MESSAGING, Channels, Reply
 from tallymq._transport.dial import ADVERTISE_HINT, FORWARD_AFTER_S, Resolver, split_address, without_wildcard
 from tallymq._transport.errors import DENIED, status_of

@@ -9,15 +9,15 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from tallymq._backup.errors import BackupError
+from tallymq._shared.backup.errors import BackupError
 from tallymq.admin._calls import Caller, check_count, listed, operation, optional_ms
 from tallymq.admin._reading import result
 from tallymq.exceptions import ConfigurationError, refusal_error
 from tallymq.types import Duration, utc_time
 
 if TYPE_CHECKING:
-    from tallymq._backup.manifest import Manifest
-    from tallymq._backup.repository import Repository
+    from tallymq._shared.backup.manifest import Manifest
+    from tallymq._shared.backup.repository import Repository
 
 BYTES_PER_S_MIN = 1_000_000
 """At a lower rate, the nodes of a large cluster would wait so long for their turn that they end the backup."""
@@ -220,8 +220,8 @@ class BackupOperations(Caller):
 
 def open_repository(url: str | os.PathLike[str]) -> Repository:
     """Return the backups at a URL. Raises BackupError."""
-    from tallymq._backup.repository import Repository
-    from tallymq._backup.storage import open_storage
+    from tallymq._shared.backup.repository import Repository
+    from tallymq._shared.backup.storage import open_storage
 
     return Repository(open_storage(os.fspath(url)))
 

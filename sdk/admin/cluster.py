@@ -9,11 +9,11 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Literal
 
-from tallymq._cluster.health import CHECKS, CHECKS_OF_STATUS, NOTICE, PROBLEM, Finding, Health, examine
-from tallymq._cluster.stopping import PROBE_GROUP, obstacles
-from tallymq._cluster.survey import Answer, Survey
-from tallymq._cluster.upgrade import last_old_node_notices
-from tallymq._cluster.zones import ZoneLoss
+from tallymq._shared.cluster.health import CHECKS, CHECKS_OF_STATUS, NOTICE, PROBLEM, Finding, Health, examine
+from tallymq._shared.cluster.stopping import PROBE_GROUP, obstacles
+from tallymq._shared.cluster.survey import Answer, Survey
+from tallymq._shared.cluster.upgrade import last_old_node_notices
+from tallymq._shared.cluster.zones import ZoneLoss
 from tallymq.admin._calls import Caller, built, check_count, operation
 from tallymq.admin._nodes import ASK_S_MAX
 from tallymq.admin._reading import read, read_all, result

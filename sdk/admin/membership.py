@@ -10,8 +10,8 @@ from typing import Literal
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._cluster.joining import join_command
-from tallymq._cluster.progress import UNENDED, Speed, line_of, picture_of
+from tallymq._shared.cluster.joining import join_command
+from tallymq._shared.cluster.progress import UNENDED, Speed, line_of, picture_of
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin._calls import Caller, built, check_count, operation, optional_ms
 from tallymq.admin._reading import read, read_all, result

@@ -17,9 +17,9 @@ from tallymq.types import Time
 if TYPE_CHECKING:
     from tallymq._db.background_sql import Make
     from tallymq._db.sources import Source
-    from tallymq._trace.advice import Inboxes
-    from tallymq._trace.databases import Tables
-    from tallymq._trace.search import Search
+    from tallymq._shared.message_search.advice import Inboxes
+    from tallymq._shared.message_search.databases import Tables
+    from tallymq._shared.message_search.search import Search
 
 
 @result
@@ -210,8 +210,8 @@ class TraceOperations(Caller):
                 print(message.state, [(each.group, each.state, each.inbox) for each in message.groups])
         """
         from tallymq._db.access import own_source
-        from tallymq._trace.databases import Tables
-        from tallymq._trace.search import LIMIT_MAX, Query, Search
+        from tallymq._shared.message_search.databases import Tables
+        from tallymq._shared.message_search.search import LIMIT_MAX, Query, Search
 
         check_count("limit", limit, 1, LIMIT_MAX)
         names = (check_name(topic, "Topic") if topic else "", check_name(group, "Consumer group") if group else "")
@@ -232,7 +232,7 @@ class TraceOperations(Caller):
 
 
 def _report(search: Search, tables: Tables, *, has_sender: bool, has_inbox: bool) -> MessageTrace:
-    from tallymq._trace.advice import repeat_step, steps_for
+    from tallymq._shared.message_search.advice import repeat_step, steps_for
 
     databases = ("--from", "DATABASE_URL") * has_sender + ("--inbox", "DATABASE_URL") * has_inbox
     steps = [*steps_for(search, tables.inboxes, databases), *tables.steps]

@@ -17,7 +17,7 @@ Example:
     def credit(to, amount): ...
 """
 
-import tallymq._kombu  # noqa: F401 - for a frozen program, which has no entry points
+import tallymq._base.kombu  # noqa: F401 - for a frozen program, which has no entry points
 from tallymq.celery.inbox import InboxTask
 
 __all__ = ["InboxTask"]

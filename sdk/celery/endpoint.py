@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, unquote
 
 from kombu import Connection
 
-from tallymq._kombu import SCHEME
+from tallymq._base.kombu import SCHEME
 from tallymq.celery.notices import SEND_AT_ONCE, no_effect
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError

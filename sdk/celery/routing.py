@@ -14,7 +14,7 @@ from typing import NamedTuple
 from celery._state import _get_active_apps
 from kombu.transport.virtual.exchange import TopicExchange
 
-from tallymq._kombu import SCHEME
+from tallymq._base.kombu import SCHEME
 from tallymq.exceptions import ConfigurationError
 
 _RESULT_QUEUE = re.compile(r"(amq\.tmp-)?[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")

@@ -17,7 +17,7 @@ from kombu import Connection
 from kombu.asynchronous import Hub
 from kombu.transport import base
 
-from tallymq._kombu import SCHEME
+from tallymq._base.kombu import SCHEME
 from tallymq.celery.broker import Broker, broker_of
 from tallymq.celery.channel import Channel
 from tallymq.celery.endpoint import endpoint_of, split_login

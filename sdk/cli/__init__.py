@@ -1,6 +1,6 @@
 """The command line for operators and developers: `tallymq`.
 
-Only `main` is public. The modules' names of 0.7.0 stay importable, and whatever is added to them is internal.
+Only `main` is public.
 
 A command calls the broker through `tally.admin`, which `admin` runs, and prints through `printer`. Every error becomes
 a `Failure` (`failure`), with an exit code from `exits`. Heavy imports happen only after `main` has installed its Ctrl-C
@@ -17,7 +17,7 @@ Each noun is a module. Its helpers follow it in parentheses.
 - Security: `auth`, `user`, `acl`, `tenant`, `audit` and `certs` (`authority`).
 - Topics, groups and users from files: `apply`.
 - Other protocols: `mqtt` and `webhook`.
-- Sizing: `bench` (`bench_nodes`, `bench_processes`), and `capacity` for `tallymq plan`.
+- Sizing: `bench`, and `capacity` for `tallymq plan`.
 - The command line itself: `context` (`context_file`), `completion` and `explain`.
 
 The commands share `command` for global options and confirmation, `values` for parsing, `plan` for the steps that are

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 
 import click
 
-from tallymq._backup.errors import BackupError
 from tallymq._base.formats import size_text
+from tallymq._shared.backup.errors import BackupError
 from tallymq.admin import backups
 from tallymq.admin.backups import BYTES_PER_S_MIN, backup_of, open_repository
 from tallymq.cli.command import Group, Run, confirm, for_each, pass_run

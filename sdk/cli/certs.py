@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from tallymq._optional import load
+from tallymq._base.optional import load
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from tallymq._base.formats import plain_text, size_text
-from tallymq._cluster.setup import NAME_OTHERS
+from tallymq._shared.cluster.setup import NAME_OTHERS
 from tallymq.admin import ClusterHealth, ClusterStatus, Erasure, NodeErasure, ShardStatus
 from tallymq.cli.command import Group, Run, confirm, pass_run, yes_option
 from tallymq.cli.context import update_command

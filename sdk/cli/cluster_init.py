@@ -11,7 +11,7 @@ from pathlib import Path, PurePosixPath
 
 import click
 
-from tallymq._cluster.joining import DATA
+from tallymq._shared.cluster.joining import DATA
 from tallymq.cli.certs import check_names, open_authority
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.machines import (

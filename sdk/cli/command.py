@@ -177,7 +177,7 @@ class Run:
             self._loop.close()
 
     def tls_files(self) -> dict[str, str]:
-        """Return the TLS paths in the form that `tallymq.load` takes. Raises a usage error like `reader`."""
+        """Return the TLS paths in the form that `tallymq.cli.bench.load` takes. Raises a usage error like `reader`."""
         tls = tls_of(self._options)
         files = (tls.ca, tls.certificate, tls.key) if tls else (None, None, None)
         names = ("tls_ca", "tls_certificate", "tls_key")

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from tallymq._base.credential import credential_source
-from tallymq._cluster.survey import Survey
+from tallymq._shared.cluster.survey import Survey
 from tallymq.cli.command import Group, Run, checked_tls, complete_context, pass_run
 from tallymq.cli.context_file import FILE_OPTIONS, TLS_OPTIONS, Context, context_name, editing_contexts, read_contexts
 from tallymq.cli.exits import Exit

@@ -21,7 +21,7 @@ url_argument = click.argument("urls", nargs=-1, metavar="[DATABASE_URL]")
 def url_reader(urls: Sequence[str]) -> Callable[[], str]:
     """Return a function that gives the current URL, or "". With a file, that function raises ConfigurationError."""
     from tallymq._db.urls import is_url
-    from tallymq.relay.url_file import read_url
+    from tallymq._relay.url_file import read_url
 
     file = os.environ.get(FILE_VARIABLE, "").strip()
     if urls or not file:

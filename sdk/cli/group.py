@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from tallymq._cluster.lag import in_seconds, with_drain_text
+from tallymq._shared.cluster.lag import in_seconds, with_drain_text
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.admin import DeadLetterTrim, GroupSettings, GroupStatus
 from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option

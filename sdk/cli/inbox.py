@@ -25,7 +25,7 @@ inbox = Group(name="inbox", help="Look after the inbox table in a consumer's dat
 @contextmanager
 def database(url: str, *, may_be_new: bool = False) -> Iterator[Source]:
     """Check a database URL, and keep its password out of the block's failures."""
-    from tallymq.relay.database import Database
+    from tallymq._relay.database import Database
 
     with usage_errors():
         given = Database(url, problem="That is not a database URL.", may_be_new=may_be_new)

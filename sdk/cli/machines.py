@@ -13,7 +13,7 @@ from pathlib import Path, PurePosixPath
 
 import click
 
-from tallymq._cluster.joining import DATA
+from tallymq._shared.cluster.joining import DATA
 from tallymq._transport.dial import ip_of, split_address
 from tallymq.cli.certs import check_names
 from tallymq.cli.exits import Exit

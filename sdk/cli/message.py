@@ -16,7 +16,7 @@ from click.core import ParameterSource
 
 from tallymq._base.compression import plain_body
 from tallymq._base.process_one import exit_on_sigterm
-from tallymq._trace.advice import trace_step
+from tallymq._shared.message_search.advice import trace_step
 from tallymq._transport.attempts import STORES_AGAIN
 from tallymq.admin._publishing import Publisher
 from tallymq.cli.command import Group, Run, pass_run

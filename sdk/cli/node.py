@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from tallymq._base.formats import plain_text, time_text
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.admin import Gateway, NodeStatus
 from tallymq.admin._reading import read, read_all
 from tallymq.cli.command import Group, Run, pass_run

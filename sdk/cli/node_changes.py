@@ -8,7 +8,7 @@ from pathlib import Path, PurePosixPath
 
 import click
 
-from tallymq._cluster.joining import PLACE, data_option
+from tallymq._shared.cluster.joining import PLACE, data_option
 from tallymq.admin import Admin, NodeChange
 from tallymq.cli.certs import read_ca_key
 from tallymq.cli.command import Run, confirm, dry_run_option, parameters, pass_run, yes_option

@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from tallymq._cluster.joining import inherited_settings, is_loopback, is_wildcard, public_fronts
-from tallymq._cluster.survey import Survey
+from tallymq._shared.cluster.joining import inherited_settings, is_loopback, is_wildcard, public_fronts
+from tallymq._shared.cluster.survey import Survey
 from tallymq._transport.dial import split_address
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure

@@ -18,7 +18,7 @@ from tallymq.cli.apply.command import apply
 from tallymq.cli.audit import audit
 from tallymq.cli.auth import auth
 from tallymq.cli.backup import backup
-from tallymq.cli.bench import bench
+from tallymq.cli.bench.command import bench
 from tallymq.cli.capacity.command import plan
 from tallymq.cli.certs import certs
 from tallymq.cli.cluster import cluster

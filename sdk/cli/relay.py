@@ -24,8 +24,8 @@ from tallymq.cli.worker import LOG_FORMAT
 from tallymq.databases.schema import IDS_MAX
 
 if TYPE_CHECKING:
-    from tallymq.relay.database import Database
-    from tallymq.relay.table import Table
+    from tallymq._relay.database import Database
+    from tallymq._relay.table import Table
 
 _BACKLOG = (
     Column("TABLE", "table"),
@@ -117,7 +117,7 @@ def run_(run: Run, /, urls: Sequence[str], group: str, on_rejected: str, listen_
     TALLYMQ_DATABASE_URL_FILE, which is read again for each new connection.
     """
     exit_on_sigterm()
-    from tallymq.relay.running import prepare, run_relay
+    from tallymq._relay.running import prepare, run_relay
 
     with _opened(urls, group, **table) as (database, source), listening(listen_http) as listener:
         default_group = database.ask(lambda dialect: prepare(dialect, source))
@@ -140,7 +140,7 @@ def status(run: Run, /, urls: Sequence[str], limit: int, **table: Any) -> None: 
 
     It covers the source table, and each producer group in tallymq_outbox. It only reads the database.
     """
-    from tallymq.relay.status import backlogs, rejected_rows
+    from tallymq._relay.status import backlogs, rejected_rows
 
     with _opened(urls, **table) as (database, source):
         counted = database.ask(lambda dialect: backlogs(dialect, source))
@@ -166,7 +166,7 @@ def retry(run: Run, urls: Sequence[str], name: str, group: str, ids: Sequence[in
 
     A message that was rolled back is sent only if --id names it.
     """
-    from tallymq.relay import status as rows
+    from tallymq._relay import status as rows
 
     if len(ids) > IDS_MAX:
         raise click.UsageError(f"--id may be given at most {IDS_MAX} times.")
@@ -180,8 +180,8 @@ def retry(run: Run, urls: Sequence[str], name: str, group: str, ids: Sequence[in
 @contextmanager
 def _opened(urls: Sequence[str], group: str = "", **table: Any) -> Iterator[tuple[Database, Table]]:  # noqa: ANN401 - from click
     """Validate the arguments, and report the block's configuration errors as wrong usage."""
-    from tallymq.relay.database import Database
-    from tallymq.relay.table import table_of
+    from tallymq._relay.database import Database
+    from tallymq._relay.table import table_of
 
     one_url(urls, " The commands are run, status and retry.")
     with usage_errors():

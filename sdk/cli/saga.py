@@ -21,7 +21,7 @@ from tallymq.cli.listening import listening
 from tallymq.cli.printer import Column
 
 if TYPE_CHECKING:
-    from tallymq.relay.database import Database
+    from tallymq._relay.database import Database
     from tallymq.sagas.store import StoredSaga
 
 STATES = ("stuck", "compensating", "confirming", "running", "failed", "done")
@@ -180,7 +180,7 @@ def metrics(run: Run, urls: Sequence[str], listen_http: str) -> None:
 def opened(urls: Sequence[str]) -> Iterator[Database]:
     """Check the URL, and turn the block's errors into failures."""
     from tallymq._db.urls import is_url
-    from tallymq.relay.database import Database
+    from tallymq._relay.database import Database
 
     url = given_url(urls)
     if len(urls) > 1 or not is_url(url):

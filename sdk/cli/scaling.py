@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 import click
 
 from tallymq._base.formats import plain_text
-from tallymq._cluster.zones import member_zones
+from tallymq._shared.cluster.zones import member_zones
 from tallymq.admin import ClusterSize
 from tallymq.cli.command import Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.failure import after_change

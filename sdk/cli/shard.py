@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from tallymq._base.formats import time_text
-from tallymq._cluster.survey import Survey
+from tallymq._shared.cluster.survey import Survey
 from tallymq.admin import Replica, ReplicaProgress
 from tallymq.admin._reading import read, read_all
 from tallymq.cli.command import Group, Run, confirm, dry_run_option, pass_run, yes_option

@@ -19,7 +19,7 @@ from tallymq.cli.slips import warn_of_slips
 from tallymq.cli.values import duration, valid_text
 
 if TYPE_CHECKING:
-    from tallymq.sink.readings import ValueOptions
+    from tallymq._sink.readings import ValueOptions
 
 
 class _FieldUnit(click.Choice):  # type: ignore[type-arg]  # older versions of click have no type parameter
@@ -118,11 +118,11 @@ def sink(
     """
     exit_on_sigterm()
     from tallymq._db.urls import is_url
-    from tallymq.relay.database import Database
-    from tallymq.sink.drivers import driver_of, without_driver
-    from tallymq.sink.handler import Sink, logged_cause
-    from tallymq.sink.running import check, run_sink
-    from tallymq.sink.targets import Statements, Table
+    from tallymq._relay.database import Database
+    from tallymq._sink.drivers import driver_of, without_driver
+    from tallymq._sink.handler import Sink, logged_cause
+    from tallymq._sink.running import check, run_sink
+    from tallymq._sink.targets import Statements, Table
 
     if len(urls) > 1 or not is_url(given_url(urls)) or is_url(topic):
         raise click.UsageError(f"Give the topic and then one database URL, or set {URL_VARIABLE}.")
@@ -158,9 +158,9 @@ def _value_options(
     time_zone: str | None, time_unit: Sequence[tuple[str, str]], base64: Sequence[str], reading: str | None
 ) -> ValueOptions:
     """Return what the options say about the meaning of values. Raises UsageError."""
+    from tallymq._sink.fields import key_of
+    from tallymq._sink.readings import ValueOptions
     from tallymq.proto.timestamps import zone_named
-    from tallymq.sink.fields import key_of
-    from tallymq.sink.readings import ValueOptions
 
     zone = None if time_zone is None else zone_named(time_zone)
     if time_zone is not None and zone is None:

@@ -12,7 +12,7 @@ import click
 from tallymq._base.formats import show_rate, size_text
 from tallymq._base.records import PRIORITY_MAX
 from tallymq._base.topics import RETENTION_BYTES_MAX
-from tallymq._cluster.uneven_load import FIXED_SENDERS
+from tallymq._shared.cluster.uneven_load import FIXED_SENDERS
 from tallymq.admin import Queue, Topic
 from tallymq.admin.results import TOPIC_CLASSES, TopicClass
 from tallymq.admin.topics import IGNORED

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from tallymq._trace.search import LIMIT_MAX
+from tallymq._shared.message_search.search import LIMIT_MAX
 from tallymq.admin import MessageTrace
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
@@ -81,7 +81,7 @@ def trace(run: Run, /, since: int | None, until: int | None, **fields: Any) -> N
     KEY_OR_ID is a key, a search key, a message id or a RocketMQ msgId. Keys have no index, so give --topic or --since
     on a large cluster. If nothing is found, the exit code is 3, or 7 if the search was incomplete.
     """
-    from tallymq.relay.database import Database
+    from tallymq._relay.database import Database
 
     with usage_errors():
         urls = {name: fields[name] for name in ("sent_from", "inbox") if fields[name] is not None}

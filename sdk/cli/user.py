@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from tallymq._base.credential import CredentialSource
-from tallymq._cluster.credentials import expiry_texts
+from tallymq._shared.cluster.credentials import expiry_texts
 from tallymq.admin import AccessKey, User
 from tallymq.cli import printer
 from tallymq.cli.command import Group, Run, delete_each, names_to_delete, pass_run

@@ -9,6 +9,7 @@ from tallymq._base.settings import check_seconds
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.access import explained, own_source
 from tallymq._db.background_sql import BackgroundSql, Make
+from tallymq._relay.database import Database
 from tallymq.doctor import (
     _backlog,
     _dead_clients,
@@ -23,7 +24,6 @@ from tallymq.doctor import (
 )
 from tallymq.doctor._finding import Finding, Level
 from tallymq.exceptions import TallyError
-from tallymq.relay.database import Database
 
 
 def examine(database: object, *, group: str = "", timeout_s: float = 30.0, advice: bool = False) -> list[Finding]:

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from tallymq._db.steps import Rows, Statement, is_readable, number, text
+from tallymq._relay.catalog import quoted
+from tallymq._relay.notes import tables
+from tallymq._relay.table import MESSAGES
 from tallymq.doctor._finding import Finding, Findings
-from tallymq.relay.catalog import quoted
-from tallymq.relay.notes import tables
-from tallymq.relay.table import MESSAGES
 
 _OWN = ("tallymq_outbox", MESSAGES, "tallymq_rejected")
 _SEQUENCES = """\

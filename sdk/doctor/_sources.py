@@ -11,15 +11,15 @@ from tallymq._db.errors import first_line
 from tallymq._db.reach import require_all_rows
 from tallymq._db.steps import Rows, Statement, is_readable, number, text
 from tallymq._db.tables import is_forbidden
+from tallymq._relay.catalog import columns_of, quoted
+from tallymq._relay.encoding import time_of
+from tallymq._relay.layout import as_time
+from tallymq._relay.notes import Registration, find, tables
+from tallymq._relay.table import IDENTIFIER, MESSAGES, table_of
 from tallymq.databases.schema import CLOCK_MS
 from tallymq.doctor._backlog import STRANDED_MINUTES, WAITED
 from tallymq.doctor._finding import Finding, Findings
 from tallymq.exceptions import ConfigurationError
-from tallymq.relay.catalog import columns_of, quoted
-from tallymq.relay.encoding import time_of
-from tallymq.relay.layout import as_time
-from tallymq.relay.notes import Registration, find, tables
-from tallymq.relay.table import IDENTIFIER, MESSAGES, table_of
 
 WATCH_S = 3.0
 """How long the doctor watches rows or a snapshot whose age is unknown. An idle relay polls every 250 ms."""

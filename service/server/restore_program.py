@@ -13,12 +13,12 @@ import shutil
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from tallymq._backup.epochs import record_restored, restored_nodes
-from tallymq._backup.errors import BackupError
-from tallymq._backup.manifest import Chunk, Manifest, encode_manifest
-from tallymq._backup.progress import Progress
-from tallymq._backup.repository import Repository
-from tallymq._backup.storage import Storage, open_storage
+from tallymq._shared.backup.epochs import record_restored, restored_nodes
+from tallymq._shared.backup.errors import BackupError
+from tallymq._shared.backup.manifest import Chunk, Manifest, encode_manifest
+from tallymq._shared.backup.progress import Progress
+from tallymq._shared.backup.repository import Repository
+from tallymq._shared.backup.storage import Storage, open_storage
 from tallymq.proto.refusals import BY_NAME, Error
 from tallymq.raftlog.apply.state_format import JUMPS_FORMAT, STATE_FORMAT_MAX, check_format
 from tallymq.raftlog.errors import DirectoryFull

@@ -10,9 +10,9 @@ import grpc
 import psutil
 import pytest
 
-from tallymq.cli.bench import _deleted
+from tallymq.cli.bench.command import _deleted
+from tallymq.cli.bench.load.offer import GROUP
 from tallymq.cli.command import Run
-from tallymq.load.offer import GROUP
 from tallymq.proto import messaging_pb2 as messaging
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tests.cli.started import started

@@ -8,11 +8,11 @@ from statistics import mean
 
 import pytest
 
-from tallymq._cluster.shard_advice import SHARDS_PER_NODE
+from tallymq._shared.cluster.shard_advice import SHARDS_PER_NODE
 from tallymq.admin import HistorySample
 from tallymq.admin._reading import read_all
 from tallymq.cli import command
-from tallymq.cli.bench_nodes import UNKNOWN, node_figures
+from tallymq.cli.bench.nodes import UNKNOWN, node_figures
 from tallymq.cli.capacity import model
 from tallymq.cli.capacity.model import Workload
 from tallymq.cli.capacity.trend import cpu_full_ms

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tallymq._cluster.health import CHECKS, examine
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.health import CHECKS, examine
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.admin._nodes import _merge_answers
 from tallymq.admin.cluster import health_of
 from tallymq.cli.cluster import health_item

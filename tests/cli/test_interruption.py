@@ -87,5 +87,5 @@ def test_few_modules_are_imported_before_ctrl_c_is_handled() -> None:
         (sys.executable, "-P", "-c", asking), capture_output=True, text=True, timeout=DEADLINE_S, check=True
     )
     # pip's launcher script imports `re` first. Python has loaded `os` by then, and `atexit` is built in.
-    ours = ["_base", "_base.process_one", "_extensions", "cli", "cli.exits", "cli.interruption"]
+    ours = ["_base", "_base.extensions", "_base.process_one", "cli", "cli.exits", "cli.interruption"]
     assert ran.stdout.split() == ["__future__", "tallymq", *(f"tallymq.{name}" for name in ours)]

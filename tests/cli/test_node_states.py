@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from tallymq._cluster.health import Finding, examine
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.health import Finding, examine
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.admin._nodes import _merge_answers
 from tests.support.cli.answers import NOW_MS, node_answer, well
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tallymq._cluster.health import CHECKS
+from tallymq._shared.cluster.health import CHECKS
 from tallymq.cli.shard import copy_items, shard_item
 from tests.support.cli.answers import well
 from tests.support.cli.outcome import Outcome, Tallymq

@@ -11,9 +11,9 @@ from dataclasses import replace
 
 import pytest
 
-from tallymq._cluster.joining import admitting
-from tallymq._cluster.progress import Picture, Speed, line_of
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.joining import admitting
+from tallymq._shared.cluster.progress import Picture, Speed, line_of
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
 from tests.cli.canned import Canned, Refuse

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tallymq._cluster.health import examine
-from tallymq._cluster.stopping import obstacles
-from tallymq._cluster.survey import Answer
+from tallymq._shared.cluster.health import examine
+from tallymq._shared.cluster.stopping import obstacles
+from tallymq._shared.cluster.survey import Answer
 from tests.support.cli.answers import NOW_MS, behind, found, no_leader, sick, silence, stranger, well
 
 

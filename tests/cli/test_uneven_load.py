@@ -2,8 +2,8 @@
 
 import pytest
 
-from tallymq._cluster.health import examine
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.health import examine
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 
 TEAMS = (("n1", "n2", "n3"), ("n4", "n5", "n6"))

@@ -1,7 +1,7 @@
 """What `cluster health` and `node ok-to-stop` say about an upgrade."""
 
-from tallymq._cluster.health import examine
-from tallymq._cluster.upgrade import last_old_node_notices
+from tallymq._shared.cluster.health import examine
+from tallymq._shared.cluster.upgrade import last_old_node_notices
 from tallymq.proto import admin_pb2 as admin
 from tests.support.cli.answers import NOW_MS, silence, well
 

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 
 from tallymq import AlreadyDecided, TallyError
-from tallymq._backup.manifest import Manifest, ShardBackup
+from tallymq._shared.backup.manifest import Manifest, ShardBackup
 from tallymq.admin.backups import open_repository
 from tests.cluster.deployment import Deployment, Site
 from tests.cluster.field import READY_S

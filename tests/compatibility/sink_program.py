@@ -7,14 +7,22 @@ import json
 import logging
 import sys
 from contextlib import closing
+from importlib.util import find_spec
 from pathlib import Path
 from types import SimpleNamespace
 
 from tallymq import Reject
-from tallymq.sink.drivers import driver_of
-from tallymq.sink.handler import NotApplied, Sink
-from tallymq.sink.readings import ValueOptions
-from tallymq.sink.targets import Statements, Table
+
+if find_spec("tallymq._sink"):
+    from tallymq._sink.drivers import driver_of
+    from tallymq._sink.handler import NotApplied, Sink
+    from tallymq._sink.readings import ValueOptions
+    from tallymq._sink.targets import Statements, Table
+else:
+    from tallymq.sink.drivers import driver_of
+    from tallymq.sink.handler import NotApplied, Sink
+    from tallymq.sink.readings import ValueOptions
+    from tallymq.sink.targets import Statements, Table
 
 
 def shown(dialect, column_type):

@@ -11,16 +11,16 @@ import msgspec
 import pydantic
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
-from tallymq._backup import manifest
 from tallymq._base.compression import compress, plain_body
 from tallymq._consume.received import message_of
 from tallymq._db import urls
+from tallymq._shared.backup import manifest
+from tallymq._sink.fields import Field, document_of
 from tallymq.celery import payloads
 from tallymq.exceptions import ConfigurationError, DecodeError
 from tallymq.proto.headers import DERIVED_HEADER, RELAYED_HEADER, REPAIR_HEADER, derived_value
 from tallymq.proto.messaging_pb2 import Delivery, Header, Record
 from tallymq.sagas.protocol import Command, Phase, command_of, reply_of
-from tallymq.sink.fields import Field, document_of
 from tallymq.types import Reject
 
 DELIVERY = Delivery(topic="orders", instance=1, visible_time_ms=1)

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 from benchmarks.frames import FrameMaker
-from tallymq._cluster.shard_advice import shards_for
+from tallymq._shared.cluster.shard_advice import shards_for
 from tallymq.proto import admin_pb2
 from tallymq.proto.favoured_queues import FAVOUR_ABOVE_NODES, favoured_queue
 from tests.hotpath.loop import VirtualLoop

@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 from hdrh.histogram import HdrHistogram
 
-from tallymq.load.latency import LONGEST_US, Latencies
-from tallymq.load.result import joined
+from tallymq.cli.bench.load.latency import LONGEST_US, Latencies
+from tallymq.cli.bench.load.result import joined
 
 
 def of(**counts: int) -> Latencies:

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from tallymq.load.pace import UNSENT_STEPS_MAX, closed_loop, open_loop
+from tallymq.cli.bench.load.pace import UNSENT_STEPS_MAX, closed_loop, open_loop
 from tests.support.waiting import DEADLINE_S, until
 
 

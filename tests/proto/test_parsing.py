@@ -4,14 +4,14 @@ import click
 import pytest
 
 from tallymq import ConfigurationError, Retry
+from tallymq._relay.encoding import time_of
+from tallymq._sink.readings import Reader, ValueOptions
+from tallymq._sink.session import Session
+from tallymq._sink.times import time_text
 from tallymq.cli import values
 from tallymq.proto import parsing
 from tallymq.proto.rates import GroupRate
-from tallymq.relay.encoding import time_of
 from tallymq.service.config.loading import load
-from tallymq.sink.readings import Reader, ValueOptions
-from tallymq.sink.session import Session
-from tallymq.sink.times import time_text
 from tallymq.types import duration_ms
 
 DURATIONS = {"500ms": 500, "1.5s": 1_500, "5 Min": 300_000, "1h30m": 5_400_000, " 1 hour 30 min ": 5_400_000}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import cast
 
+from tallymq._base.extensions import load_extension
 from tallymq._db.adapter import packages_of
 from tallymq._db.sources import pools
 from tallymq._db.sources.by_url import from_url
 from tallymq._db.sources.source import Source
-from tallymq._extensions import load_extension
 from tallymq.exceptions import ConfigurationError
 
 __all__ = ["Source", "source_of", "without_sessions"]

@@ -10,12 +10,12 @@ from functools import partial
 from typing import Any, NoReturn, cast
 from urllib.parse import unquote, urlsplit
 
+from tallymq._base.extensions import load_extension
 from tallymq._db import preparing, urls
 from tallymq._db.mysql_options import for_mysqlclient, mysql_options
 from tallymq._db.postgresql_options import for_asyncpg, for_libpq
 from tallymq._db.sources import mysql_passwords, mysql_tls
 from tallymq._db.sources.source import Source
-from tallymq._extensions import load_extension
 from tallymq.exceptions import ConfigurationError
 
 CONNECT_TIMEOUT_S = 5

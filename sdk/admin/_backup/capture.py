@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
 from tallymq._base.tasks import run_all
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.admin._nodes import Nodes
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.proto import admin_pb2 as pb

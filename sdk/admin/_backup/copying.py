@@ -8,11 +8,11 @@ import threading
 import time
 from collections.abc import AsyncIterator, Sequence
 
-from tallymq._backup.lock import Lock
-from tallymq._backup.manifest import BodyChunk, Chunk, Manifest, ShardBackup
-from tallymq._backup.progress import Progress
-from tallymq._backup.repository import Repository
 from tallymq._base.tasks import run_all
+from tallymq._shared.backup.lock import Lock
+from tallymq._shared.backup.manifest import BodyChunk, Chunk, Manifest, ShardBackup
+from tallymq._shared.backup.progress import Progress
+from tallymq._shared.backup.repository import Repository
 from tallymq.admin._backup.capture import NodeSession
 from tallymq.proto import admin_pb2 as pb
 

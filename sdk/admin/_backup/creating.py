@@ -6,14 +6,14 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
-from tallymq._backup.errors import BackupError
-from tallymq._backup.lock import Lock
-from tallymq._backup.manifest import Clock, Manifest
-from tallymq._backup.ordering import next_time_ms
-from tallymq._backup.progress import Progress
-from tallymq._backup.repository import Repository
 from tallymq._base.formats import plain_text
-from tallymq._cluster.survey import Survey
+from tallymq._shared.backup.errors import BackupError
+from tallymq._shared.backup.lock import Lock
+from tallymq._shared.backup.manifest import Clock, Manifest
+from tallymq._shared.backup.ordering import next_time_ms
+from tallymq._shared.backup.progress import Progress
+from tallymq._shared.backup.repository import Repository
+from tallymq._shared.cluster.survey import Survey
 from tallymq.admin._backup.capture import capture
 from tallymq.admin._backup.copying import Copier
 from tallymq.admin._nodes import Nodes

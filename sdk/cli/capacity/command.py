@@ -12,7 +12,7 @@ import click
 from click.core import ParameterSource
 
 from tallymq._base.formats import duration_text, size_text
-from tallymq._cluster.progress import VOTERS_MAX
+from tallymq._shared.cluster.progress import VOTERS_MAX
 from tallymq.cli.capacity import model, sources
 from tallymq.cli.capacity.trend import TREND_MS_MIN, node_trend
 from tallymq.cli.command import Command, Run, pass_run

@@ -28,7 +28,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from tallymq._cluster.shard_advice import shards_for
+from tallymq._shared.cluster.shard_advice import shards_for
 
 NODES_MAX = 32
 RATE_SHARE = 0.7

@@ -11,8 +11,8 @@ import msgspec
 
 from tallymq._base.formats import size_text
 from tallymq.admin import HistorySample
+from tallymq.cli.bench.load.offer import Kind
 from tallymq.cli.capacity.model import Workload
-from tallymq.load.offer import Kind
 
 RESULT_BYTES_MAX = 16 << 20
 SLOWDOWN_MIN, SLOWDOWN_MAX = 0.001, 100_000

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from itertools import accumulate
 
-from tallymq._cluster.survey import Answer
+from tallymq._shared.cluster.survey import Answer
 from tallymq.admin import HistorySample
 from tallymq.cli.printer import Item
 

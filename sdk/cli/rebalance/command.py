@@ -12,8 +12,8 @@ from dataclasses import replace
 import click
 
 from tallymq._base.formats import plain_text
-from tallymq._cluster.uneven_load import FIXED_SENDERS
-from tallymq._cluster.zones import zone_warnings
+from tallymq._shared.cluster.uneven_load import FIXED_SENDERS
+from tallymq._shared.cluster.zones import zone_warnings
 from tallymq.cli.command import Command, Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, after_change

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 from tallymq._base.topics import QUEUES_MAX
-from tallymq._cluster.shard_advice import shards_for
-from tallymq._cluster.uneven_load import FIXED_SENDERS
+from tallymq._shared.cluster.shard_advice import shards_for
+from tallymq._shared.cluster.uneven_load import FIXED_SENDERS
 from tallymq.cli.rebalance.leaders import Transfers, place_leaders
 from tallymq.cli.rebalance.model import ClusterLoad, Shard, TopicLoad
 

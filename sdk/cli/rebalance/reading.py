@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from tallymq._base.topics import QUEUES_MAX
-from tallymq._cluster.zones import member_zones
+from tallymq._shared.cluster.zones import member_zones
 from tallymq.admin import Admin, Flows, Queue, Topic
 from tallymq.cli.admin import CommandAdmin
 from tallymq.cli.command import Run

@@ -18,7 +18,8 @@ METHODS = [name for name in dir(Admin) if not name.startswith("_")]
 
 def test_every_administrative_call_is_made_by_a_method():
     folder = Path(tallymq.admin.__file__).parent
-    source = "".join(path.read_text() for each in (folder, folder.with_name("_trace")) for path in each.rglob("*.py"))
+    search = folder.with_name("_shared") / "message_search"
+    source = "".join(path.read_text() for each in (folder, search) for path in each.rglob("*.py"))
     source += (folder.with_name("_base") / "dead_letters.py").read_text()
     calls = admin_pb2.DESCRIPTOR.services_by_name["Admin"].methods
     # A call's path is derived from the name of its request.

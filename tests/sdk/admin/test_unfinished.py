@@ -81,7 +81,7 @@ def test_a_trace_shows_the_failing_message_beyond_its_limit(tally, unique_name):
 
 
 def test_a_trace_gives_up_on_a_key_with_too_many_messages_and_says_so(monkeypatch):
-    monkeypatch.setattr("tallymq._trace.search.PASSED_MAX", 2)
+    monkeypatch.setattr("tallymq._shared.message_search.search.PASSED_MAX", 2)
     monkeypatch.setattr("tallymq.proto.broker_logic.trace.ROWS_MAX", 2)
     with Tally("memory://") as tally:
         tally.admin.create_topic("hot", queues=1)

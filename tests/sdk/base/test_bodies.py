@@ -21,9 +21,9 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, DecodeError, HalfMessage, Message, RetryLater, Tally, exceptions
+from tallymq._base.decoding import decode
 from tallymq._base.encoding import encode_body
 from tallymq._base.records import outgoing, readable
-from tallymq._decoding import decode
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.support.waiting import wait_for

@@ -10,11 +10,11 @@ from tallymq import Tally
 from tallymq._base.records import outgoing
 from tallymq._db.steps import Statement
 from tallymq._outbox import rows as outbox
+from tallymq._relay.running import prepare
+from tallymq._relay.table import table_of
 from tallymq.cli.exits import Exit
 from tallymq.databases.schema import table_names
 from tallymq.doctor import _inbox, _sources, _vacuum, examine, examine_async
-from tallymq.relay.running import prepare
-from tallymq.relay.table import table_of
 from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.sdk import adapters

@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq._db.guard.control import parts_of
-from tallymq.sink.templates import parse
+from tallymq._sink.templates import parse
 
 DIALECTS = ("postgresql", "mysql", "sqlite")
 

@@ -12,7 +12,7 @@ from tallymq import ConfigurationError, Unavailable
 from tallymq._db import urls
 from tallymq._db.sources import by_url, source_of
 from tallymq._db.steps import Statement
-from tallymq.relay.database import Database
+from tallymq._relay.database import Database
 from tests.support.sdk.processes import run_program
 from tests.support.servers import MariaDb, PgBouncer, Postgres
 from tests.support.tables import for_each

@@ -11,10 +11,10 @@ from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
 from tallymq._inbox.inbox import Inbox
 from tallymq._outbox import halves, leases, rows
+from tallymq._relay import moving
+from tallymq._relay.layout import layout_of
+from tallymq._relay.table import table_of
 from tallymq.databases.schema import statements
-from tallymq.relay import moving
-from tallymq.relay.layout import layout_of
-from tallymq.relay.table import table_of
 from tests.support.replicas import MySqlPair, PostgresPair, ask
 from tests.support.sdk.adapters import delivered
 from tests.support.waiting import wait_for

@@ -9,7 +9,7 @@ from tallymq import ConfigurationError
 from tallymq._db import sources, urls
 from tallymq._db.sources import by_url
 from tallymq._db.steps import Statement
-from tallymq.relay.database import Database
+from tallymq._relay.database import Database
 from tests.support.sdk.processes import run_program
 
 

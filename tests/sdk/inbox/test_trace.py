@@ -9,7 +9,7 @@ import pytest
 from tallymq import ConfigurationError, Decision, Tally, exceptions
 from tallymq._db.access import opened
 from tallymq._db.steps import Statement, begin
-from tallymq._trace.search import Query, Search
+from tallymq._shared.message_search.search import Query, Search
 from tallymq.databases import schema
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic import trace
@@ -186,7 +186,7 @@ def test_the_advice_for_too_many_matches_keeps_the_options(receiver, monkeypatch
     options = {"topic": receiver.name, "since": datetime.fromisoformat(since), "limit": 1, "inbox": receiver.inbox}
     form = f"message trace k1 --topic {receiver.name} {{}} --inbox DATABASE_URL"
     assert commands(receiver, "k1", **options) == [form.format(f"--since {since} --limit 10")]
-    monkeypatch.setattr("tallymq._trace.advice.LIMIT_MAX", 1)
+    monkeypatch.setattr("tallymq._shared.message_search.advice.LIMIT_MAX", 1)
     assert commands(receiver, "k1", **options) == [form.format("--limit 1 --since TIME --until TIME")]
 
 

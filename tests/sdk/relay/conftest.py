@@ -16,7 +16,7 @@ QUICK = """
 from tallymq.cli import main
 from tallymq._db import left_behind, reach
 from tallymq._outbox import leases
-from tallymq.relay import intake, metrics, moving
+from tallymq._relay import intake, metrics, moving
 leases.LEASE_MS, moving.ROWS_MAX, moving.WAITING_MAX, intake.PAUSE_S, metrics.COUNT_S = 1_000, 20, 40, 0.1, 0.1
 reach.CHECK_S = 0.2
 left_behind.LOOK_S = 0.2

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from tallymq._relay.metrics import METRICS
 from tallymq.cli.exits import Exit
-from tallymq.relay.metrics import METRICS
 from tests.support.cli.outcome import Tallymq
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port

@@ -12,12 +12,12 @@ from tallymq._base.records import RECORD_BYTES_MAX, outgoing
 from tallymq._db.steps import Statement
 from tallymq._outbox import leases, reading
 from tallymq._outbox import rows as outbox
-from tallymq.relay import moving, status
-from tallymq.relay.database import Database
-from tallymq.relay.holding import free_positions
-from tallymq.relay.intake import Intake
-from tallymq.relay.layout import layout_of
-from tallymq.relay.table import table_of
+from tallymq._relay import moving, status
+from tallymq._relay.database import Database
+from tallymq._relay.holding import free_positions
+from tallymq._relay.intake import Intake
+from tallymq._relay.layout import layout_of
+from tallymq._relay.table import table_of
 from tests.support.sdk.relay import GROUP, INSERT, Db, every_dialect
 from tests.support.waiting import wait_for
 

@@ -12,10 +12,10 @@ import pytest
 from tallymq import ConfigurationError
 from tallymq._base.records import RECORD_BYTES_MAX
 from tallymq._db.adapter import adapter_of
+from tallymq._relay import moving, source_rows, status
+from tallymq._relay.encoding import Rejection, encode_rows, time_of
+from tallymq._relay.table import table_of
 from tallymq.proto.headers import outbox_id
-from tallymq.relay import moving, source_rows, status
-from tallymq.relay.encoding import Rejection, encode_rows, time_of
-from tallymq.relay.table import table_of
 from tests.support.sdk.relay import DIALECTS, GROUP, INSERT, Db, every_dialect, headers_of
 from tests.support.waiting import wait_for
 

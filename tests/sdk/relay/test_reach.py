@@ -6,8 +6,8 @@ import pytest
 
 from tallymq import ConfigurationError, Tally
 from tallymq._db import reach
+from tallymq._relay.database import Database
 from tallymq.cli.exits import Exit
-from tallymq.relay.database import Database
 from tests.support.ports import free_port
 from tests.support.sdk.adapters import postgres_bank
 from tests.support.sdk.outbox import Seen

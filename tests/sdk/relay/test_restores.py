@@ -8,8 +8,8 @@ from tallymq._base.records import numbered, outgoing
 from tallymq._db import lineage
 from tallymq._db.identity import Identity
 from tallymq._outbox import rows as outbox
-from tallymq.relay import restores, status
-from tallymq.relay.table import table_of
+from tallymq._relay import restores, status
+from tallymq._relay.table import table_of
 from tests.support.sdk.backups import SERIAL, Copies, send
 from tests.support.sdk.relay import DIALECTS, GROUP, INSERT, Db, every_dialect
 

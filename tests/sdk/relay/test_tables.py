@@ -5,12 +5,12 @@ import uuid
 import pytest
 
 from tallymq import ConfigurationError
+from tallymq._relay import moving, registration, status
+from tallymq._relay.database import Database
+from tallymq._relay.encoding import time_of
+from tallymq._relay.layout import layout_of
+from tallymq._relay.table import table_of
 from tallymq.proto.headers import outbox_id
-from tallymq.relay import moving, registration, status
-from tallymq.relay.database import Database
-from tallymq.relay.encoding import time_of
-from tallymq.relay.layout import layout_of
-from tallymq.relay.table import table_of
 from tests.support.sdk.relay import DIALECTS, GROUP, Db, every_dialect, headers_of, on_postgresql
 
 OUTBOX = table_of("outbox", topic="t")

@@ -3,9 +3,9 @@
 import pytest
 
 from tallymq._db.steps import Statement
+from tallymq._relay.database import Database
 from tallymq.cli.database_url import FILE_VARIABLE, URL_VARIABLE, url_reader
 from tallymq.cli.exits import Exit
-from tallymq.relay.database import Database
 from tests.support.sdk.relay import on_postgresql
 
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-QUICK = "from tallymq.cli import main; from tallymq.sink import metrics; metrics.CHECK_S = 0.2; main()"
+QUICK = "from tallymq.cli import main; from tallymq._sink import metrics; metrics.CHECK_S = 0.2; main()"
 
 
 @pytest.fixture

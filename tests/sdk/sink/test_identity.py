@@ -5,10 +5,10 @@ import shutil
 import pytest
 
 from tallymq import Tally
-from tallymq.relay.database import Database
-from tallymq.sink.drivers import driver_of
-from tallymq.sink.identity import SinkIdentity
-from tallymq.sink.targets import Statements, Table
+from tallymq._relay.database import Database
+from tallymq._sink.drivers import driver_of
+from tallymq._sink.identity import SinkIdentity
+from tallymq._sink.targets import Statements, Table
 from tests.support.sdk.relay import every_dialect
 from tests.support.waiting import wait_for
 

@@ -18,8 +18,8 @@ from tests.support.waiting import wait_for
 QUICK = """
 from tallymq._db import reach
 from tallymq.cli import main
-from tallymq.relay import intake, metrics as of_relay
-from tallymq.sink import metrics as of_sink
+from tallymq._relay import intake, metrics as of_relay
+from tallymq._sink import metrics as of_sink
 reach.CHECK_S = intake.PAUSE_S = of_relay.COUNT_S = of_sink.CHECK_S = 0.2
 main()
 """

@@ -14,13 +14,13 @@ import pytest
 from tallymq import Reject, Tally
 from tallymq._consume.inbox_outage import NotReady
 from tallymq._inbox.inbox import Inbox, ReadOnlyConnection
+from tallymq._relay.database import Database
+from tallymq._sink.drivers import driver_of
+from tallymq._sink.handler import NotApplied, Sink, logged_cause
+from tallymq._sink.metrics import METRICS
+from tallymq._sink.running import warn_of_another_database
+from tallymq._sink.targets import Statements, Table
 from tallymq.cli.exits import Exit
-from tallymq.relay.database import Database
-from tallymq.sink.drivers import driver_of
-from tallymq.sink.handler import NotApplied, Sink, logged_cause
-from tallymq.sink.metrics import METRICS
-from tallymq.sink.running import warn_of_another_database
-from tallymq.sink.targets import Statements, Table
 from tests.support.ports import free_port
 from tests.support.sdk.adapters import delivered
 from tests.support.sdk.relay import DIALECTS, every_dialect, scrape

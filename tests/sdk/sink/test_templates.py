@@ -6,12 +6,12 @@ from datetime import UTC, datetime
 import pytest
 
 from tallymq import ConfigurationError, Reject
-from tallymq.sink.column_types import type_named
-from tallymq.sink.fields import document_of
-from tallymq.sink.places import may_match_nothing
-from tallymq.sink.readings import Reader, ValueOptions
-from tallymq.sink.session import Session
-from tallymq.sink.templates import parse
+from tallymq._sink.column_types import type_named
+from tallymq._sink.fields import document_of
+from tallymq._sink.places import may_match_nothing
+from tallymq._sink.readings import Reader, ValueOptions
+from tallymq._sink.session import Session
+from tallymq._sink.templates import parse
 from tests.support.sdk.adapters import delivered
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq import AsyncTally
-from tallymq._cluster.health import examine
+from tallymq._shared.cluster.health import examine
 from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.service.core import read_marks
 from tallymq.service.core.read_marks import PAUSE_MS_MAX, STEADY_MS, QueueId, ReadMarks

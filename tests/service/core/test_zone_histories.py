@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tallymq._cluster.health import examine
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.health import examine
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.raftlog.membership import Place, changed, initial_configuration
 from tallymq.raftlog.node.placement import NodePlace, desired_voters, is_as_desired, next_change

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tallymq._cluster.health import examine
+from tallymq._shared.cluster.health import examine
 from tests.support.cli.answers import NOW_MS, found, silence, well
 from tests.support.forks import run_cli
 from tests.support.gateways import create_gateway

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tallymq._relay.metrics import METRICS as RELAY_METRICS
+from tallymq._sink.metrics import METRICS as SINK_METRICS
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
-from tallymq.relay.metrics import METRICS as RELAY_METRICS
 from tallymq.sagas.metrics import METRICS as SAGA_METRICS
 from tallymq.service.core.consume import consumers
 from tallymq.service.features.webhooks import metrics as webhook_metrics
-from tallymq.sink.metrics import METRICS as SINK_METRICS
 from tests.support.service.checks import DAY_MS, Clock, Producer, prepare
 from tests.support.service.cross_shard import Transaction, commit, handle
 from tests.support.service.metrics import RULES, holding, rules, shown

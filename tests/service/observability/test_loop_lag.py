@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tallymq._cluster.node_states import SLOW_LAG_MS
+from tallymq._shared.cluster.node_states import SLOW_LAG_MS
 from tallymq.service.observability.loop_lag import PAUSE_FACTORS, PAUSE_S, RECENT_S, LoopLag, RecentLags
 from tallymq.service.observability.metrics import Metrics
 from tests.hotpath.loop import VirtualLoop

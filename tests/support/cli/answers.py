@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tallymq._cluster.health import Health
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.health import Health
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
 

@@ -10,8 +10,8 @@ import psycopg
 import pymysql
 import pytest
 
+from tallymq._relay.table import Table
 from tallymq.proto.headers import outbox_id
-from tallymq.relay.table import Table
 from tests.support.sdk.adapters import Bank
 from tests.support.sdk.relay import Db
 

@@ -11,11 +11,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tallymq._db.adapter import adapter_of, drive
+from tallymq._relay import moving, registration
+from tallymq._relay.layout import layout_of
+from tallymq._relay.table import Table, table_of
 from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import RELAYED_HEADER
-from tallymq.relay import moving, registration
-from tallymq.relay.layout import layout_of
-from tallymq.relay.table import Table, table_of
 from tests.support.sdk.adapters import Bank, mariadb_bank, postgres_bank, sqlite_bank
 
 GROUP = "bank"

@@ -9,11 +9,11 @@ import pymysql
 import pytest
 
 from tallymq._inbox.inbox import Inbox
+from tallymq._sink.drivers import driver_of
+from tallymq._sink.handler import Sink
+from tallymq._sink.readings import ValueOptions
+from tallymq._sink.targets import Statements, Table
 from tallymq.proto.timestamps import zone_named
-from tallymq.sink.drivers import driver_of
-from tallymq.sink.handler import Sink
-from tallymq.sink.readings import ValueOptions
-from tallymq.sink.targets import Statements, Table
 from tests.support.sdk.adapters import delivered, mariadb_bank, postgres_bank, sqlite_bank
 from tests.support.sdk.relay import Db
 from tests.support.servers import MariaDb, MySql, Postgres

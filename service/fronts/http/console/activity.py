@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
-from tallymq._cluster.survey import Survey
+from tallymq._shared.cluster.survey import Survey
 from tallymq.service.core.admin.cluster.monitoring import INTERVAL_MS, SAMPLES_MAX, Flows, MonitoringAdmin, Sample
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Refused

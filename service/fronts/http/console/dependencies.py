@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from tallymq._base.formats import counted, show_rate
-from tallymq._cluster.health import GROUP_BEHIND_MS_MAX
-from tallymq._cluster.lag import overdue_ms
-from tallymq._cluster.survey import Survey
+from tallymq._shared.cluster.health import GROUP_BEHIND_MS_MAX
+from tallymq._shared.cluster.lag import overdue_ms
+from tallymq._shared.cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.fronts.http.console.activity import Rates
 from tallymq.service.fronts.http.console.formats import age_text

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
 from tallymq.service.core.errors import Error, Refused

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from tallymq._cluster.health import examine
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._shared.cluster.health import examine
+from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.admin.cluster import health_of
 from tallymq.proto import admin_pb2
 from tallymq.proto.access_keys import digest_of, generate_key

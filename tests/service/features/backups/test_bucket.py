@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from tallymq._backup.storage import open_storage
+from tallymq._shared.backup.storage import open_storage
 from tests.support.receiver import Receiver
 from tests.support.s3 import use_endpoint
 

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from tallymq._backup.repository import Repository
-from tallymq._backup.storage import open_storage
+from tallymq._shared.backup.repository import Repository
+from tallymq._shared.backup.storage import open_storage
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2
 from tallymq.proto.backup_records import decode_bodies

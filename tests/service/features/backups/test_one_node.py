@@ -15,9 +15,9 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq import Tally
-from tallymq._backup.errors import BackupError
-from tallymq._backup.repository import Repository
-from tallymq._backup.storage import open_storage
+from tallymq._shared.backup.errors import BackupError
+from tallymq._shared.backup.repository import Repository
+from tallymq._shared.backup.storage import open_storage
 from tallymq.raftlog.errors import DirectoryRefused
 from tallymq.raftlog.storage.epoch_file import check_may_start
 from tests.service.features.backups.runbook import SMALL, commands, restore, tallymqd

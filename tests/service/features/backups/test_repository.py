@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tallymq._backup.errors import BackupError
-from tallymq._backup.lock import EXPIRY_S, Lock
-from tallymq._backup.manifest import Chunk, Clock, Manifest, ShardBackup, decode_manifest, encode_manifest
-from tallymq._backup.ordering import next_time_ms
-from tallymq._backup.repository import Repository
-from tallymq._backup.storage import Directory, open_storage
+from tallymq._shared.backup.errors import BackupError
+from tallymq._shared.backup.lock import EXPIRY_S, Lock
+from tallymq._shared.backup.manifest import Chunk, Clock, Manifest, ShardBackup, decode_manifest, encode_manifest
+from tallymq._shared.backup.ordering import next_time_ms
+from tallymq._shared.backup.repository import Repository
+from tallymq._shared.backup.storage import Directory, open_storage
 from tallymq.proto.backup_records import Body, decode_bodies, decode_pairs, encode_body, encode_pair
 
 

@@ -7,12 +7,12 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from tallymq._base.formats import duration_text
-from tallymq._cluster.health import HUNG_SYNC_MS, SLOW_SYNC_MS, UNUSABLE_SYNC_MS
-from tallymq._cluster.joining import data_option, join_command
-from tallymq._cluster.node_states import slow_nodes
-from tallymq._cluster.progress import UNENDED, line_of, picture_of
-from tallymq._cluster.survey import Answer, Survey
-from tallymq._cluster.upgrade import held_features
+from tallymq._shared.cluster.health import HUNG_SYNC_MS, SLOW_SYNC_MS, UNUSABLE_SYNC_MS
+from tallymq._shared.cluster.joining import data_option, join_command
+from tallymq._shared.cluster.node_states import slow_nodes
+from tallymq._shared.cluster.progress import UNENDED, line_of, picture_of
+from tallymq._shared.cluster.survey import Answer, Survey
+from tallymq._shared.cluster.upgrade import held_features
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing

@@ -9,8 +9,8 @@ from functools import partial
 from typing import NamedTuple
 
 from tallymq._base.formats import counted, show_rate
-from tallymq._cluster.lag import lag_item, with_drain_text
-from tallymq._cluster.survey import Survey
+from tallymq._shared.cluster.lag import lag_item, with_drain_text
+from tallymq._shared.cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.lag import lag_messages

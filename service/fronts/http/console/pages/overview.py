@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from tallymq._cluster.health import Finding, examine
-from tallymq._cluster.lag import overdue_ms
-from tallymq._cluster.stalls import stalled_groups
+from tallymq._shared.cluster.health import Finding, examine
+from tallymq._shared.cluster.lag import overdue_ms
+from tallymq._shared.cluster.stalls import stalled_groups
 from tallymq.service.core.admin.cluster.monitoring import INTERVAL_MS, Sample
 from tallymq.service.fronts.http.console import charts
 from tallymq.service.fronts.http.console.activity import History, get_history, get_rates

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._trace.advice import steps_for, trace_step
-from tallymq._trace.search import Query, Search
+from tallymq._shared.message_search.advice import steps_for, trace_step
+from tallymq._shared.message_search.search import Query, Search
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.trace import Trace, check_trace
 from tallymq.service.core.errors import Refused

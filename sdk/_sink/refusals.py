@@ -1,0 +1,99 @@
+"""Describes why a statement has failed: with the field for a dead letter, and without values for the log."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from decimal import Decimal
+
+from tallymq._db import errors
+from tallymq._sink.numbers import NUMBER
+from tallymq._sink.templates import Template
+from tallymq._sink.values import Parameter
+
+_TOO_LONG, _OVERFLOW = "22001", "22003"
+_SYNTAX_ERRORS = {"42601", "54000", "XX000"}
+_MYSQL_OVERFLOW = 1690
+_FOREIGN_KEY = {"23503", 1216, 1217, 1451, 1452}
+_POSTGRESQL_PLAIN = ("23", "25", "40", "428", "42501", "53", "55", "57")
+_MYSQL_PLAIN = {1048, 1142, 1143, 1205, 1213, 1264, 1265, 1364, 1365, 1406, 1906, 3105, 3819, 4025, *_FOREIGN_KEY}
+"""The messages of these errors name only tables, columns and constraints."""
+_MYSQL_NAMES = {1062: "duplicate key", 1292: "incorrect value", 1366: "incorrect value", 1644: "SIGNAL"}
+
+
+def lacks_other_row(error: Exception) -> bool:
+    """Return whether a foreign key failed, so that the statement may succeed after another message."""
+    is_of_sqlite = getattr(error, "sqlite_errorname", "") == "SQLITE_CONSTRAINT_FOREIGNKEY"
+    return is_of_sqlite or not errors.codes(error).isdisjoint(_FOREIGN_KEY)
+
+
+def is_integer_overflow(error: Exception) -> bool:
+    """Return whether an expression overflowed on MySQL or SQLite."""
+    return _MYSQL_OVERFLOW in errors.codes(error) or str(error) == "integer overflow"
+
+
+def cause_without_values(error: BaseException) -> str:
+    """Return the database's message if that cannot quote a value, and otherwise the error's name and code."""
+    name = type(error).__name__
+    if sqlite_name := getattr(error, "sqlite_errorname", ""):
+        is_plain = errors.is_violation(error) and sqlite_name != "SQLITE_CONSTRAINT_TRIGGER"
+        return errors.first_line(error) if is_plain else sqlite_name
+    if number := next((each for each in errors.codes(error) if isinstance(each, int)), 0):
+        return errors.first_line(error) if number in _MYSQL_PLAIN else f"{_MYSQL_NAMES.get(number, name)} ({number})"
+    if state := errors.sqlstate(error):
+        is_of_user = getattr(getattr(error, "diag", None), "source_function", "") == "exec_stmt_raise"
+        is_plain = state.startswith(_POSTGRESQL_PLAIN) and not is_of_user
+        return f"{name} ({state}): {errors.first_line(error)}" if is_plain else f"{name} ({state})"
+    return name
+
+
+def is_unparsable(error: Exception) -> bool:
+    """Return whether a type of PostgreSQL refused a parameter with an unusual code, as tsvector does."""
+    return errors.sqlstate(error) in _SYNTAX_ERRORS and bool(_named_parameter(error))
+
+
+def refusal_reason(error: Exception, template: Template, values: Sequence[object]) -> str:
+    """Describe an error of a statement that ran with these parameters. A constraint on the row names no field."""
+    cause = errors.first_line(error)
+    found = [
+        parameter
+        for number, (parameter, value) in enumerate(zip(template.parameters, values, strict=True), 1)
+        if (
+            _is_postgresql_cause(error, number, parameter, value)
+            if parameter.dialect == "postgresql"
+            else _is_named(error, parameter, value)
+        )
+    ]
+    return f"statement failed: {found[0].described('is refused')}: {cause}" if found else f"statement failed: {cause}"
+
+
+def _named_parameter(error: Exception) -> int:
+    """Return the number of the parameter that PostgreSQL was parsing, or 0."""
+    context = getattr(getattr(error, "diag", None), "context", None) or ""
+    named = re.search(r"(?im)^[^\n\"']*portal[^\n$]*\$(\d+)", context)
+    return int(named[1]) if named else 0
+
+
+def _is_named(error: Exception, parameter: Parameter, value: object) -> bool:
+    """MySQL and SQLite end the message with the column, or else with the value."""
+    column = rf"(?:column|field) (?:\S*\.)?[`']?{re.escape(parameter.column)}[`']?(?: at row \d+)?\.?$"
+    message = str(error.args[-1]) if error.args else ""
+    return bool(parameter.column and re.search(column, message, re.IGNORECASE)) or message.endswith(f"value: '{value}'")
+
+
+def _is_postgresql_cause(error: Exception, number: int, parameter: Parameter, value: object) -> bool:
+    """PostgreSQL names a parameter that its type cannot parse, but not one that exceeds a column's size."""
+    if named := _named_parameter(error):
+        return named == number
+    if not isinstance(value, str):
+        return False
+    state, sizes = errors.sqlstate(error), parameter.type.sizes
+    if state is None:
+        return "\0" in value
+    if sizes and parameter.type.element:
+        return state == _TOO_LONG and parameter.type.element.name in str(error)
+    if sizes and state == _OVERFLOW and parameter.type.kind == "decimal" and NUMBER.fullmatch(value):
+        return Decimal(value).copy_abs() >= Decimal(f"{'9' * sizes[0]}.5e{-sizes[-1] if len(sizes) == 2 else 0}")
+    if sizes and parameter.type.kind == "bit":
+        return parameter.type.name in str(error) and len(value) != sizes[0]
+    return state == _TOO_LONG and parameter.type.kind == "text" and bool(sizes) and len(value) > sizes[0]
