@@ -30,9 +30,3 @@ def test_a_missing_file_and_a_missing_heading_are_found(tmp_path: Path) -> None:
         encoding="utf-8",
     )
     assert list(broken_links(page)) == ["gone.md", "page.md#comment"]
-
-
-def test_a_link_may_use_the_old_anchor_of_a_renamed_heading(tmp_path: Path) -> None:
-    page = tmp_path / "page.md"
-    page.write_text('<a id="stopping"></a>\n## Shutdown\n[a](#stopping) [b](#shutdown) [c](#stop)\n', encoding="utf-8")
-    assert list(broken_links(page)) == ["#stop"]

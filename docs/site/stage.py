@@ -3,8 +3,6 @@
 It follows the links from the index. A linked source file or folder becomes a page that shows its code, the index's
 sections become the navigation, and each module in the table of reference.md becomes a page of the API reference.
 The pages of the commands exist only in the site, so only the site's cli.md links to them.
-
-A renamed heading keeps its old anchor as `<a id="old-anchor"></a>` on the line before it.
 """
 
 from __future__ import annotations
@@ -26,7 +24,6 @@ CONFIGURATION = ROOT / "docs" / "configuration.md"
 CODE_OR_LINK = re.compile(
     r"^ *```.*?^ *```|`[^`\n]*`|\]\((?!\w+:)(?P<path>[^)\s#]*)(?P<anchor>#[^)\s]*)?\)", re.M | re.S
 )
-RENAMED_HEADING = re.compile(r'^(?P<old_anchors>(?:<a id="[^"]+"></a>\s*)+)^#+ (?P<heading>.*)', re.M)
 MODULE_ROW = re.compile(r"^\| `(tallymq[\w.]*)` \|", re.M)
 # AsyncAdmin has the same methods as Admin. The bases are those whose members are left out.
 MODULE_PAGE = """{module}
@@ -62,28 +59,15 @@ def targets(page: Path, text: str) -> list[Path]:
     return [target_of(page, found["path"]) for found in CODE_OR_LINK.finditer(text) if found["path"]]
 
 
-def current_anchor(page: Path, anchor: str) -> str:
-    """Return the anchor of the heading that has this one as its old anchor, or else the anchor unchanged.
-
-    Browsers follow an anchor in raw HTML, but MyST does not see it and would call the link broken.
-    """
-    if not anchor or page.suffix != ".md":
-        return anchor
-    for found in RENAMED_HEADING.finditer(page.read_text("utf-8")):
-        if f'"{anchor.removeprefix("#")}"' in found["old_anchors"]:
-            return "#" + re.sub(r"[^\w -]", "", found["heading"].lower()).replace(" ", "-")
-    return anchor
-
-
 def relinked(page: Path, text: str) -> str:
     """Point a page's links at the staged files."""
 
     def replace(found: re.Match[str]) -> str:
         if not found["path"]:
-            return f"]({current_anchor(page, found['anchor'])})" if found["anchor"] else found[0]
+            return found[0]
         target = target_of(page, found["path"])
         link = os.path.relpath(staged(target), staged(page).parent)
-        return f"]({link}{current_anchor(target, found['anchor'] or '')})"
+        return f"]({link}{found['anchor'] or ''})"
 
     return CODE_OR_LINK.sub(replace, text)
 

@@ -11,9 +11,9 @@ def blocks(language, text=PAGE):
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
 
 
-def section(old_anchor):
+def section(heading_start):
     """Return the text of a section of the third level, with its subsections."""
-    return re.search(rf'<a id="{old_anchor}"></a>\n### (.*?)\n###? ', PAGE, re.DOTALL)[1]
+    return re.search(rf"\n### ({heading_start}.*?)\n###? ", PAGE, re.DOTALL)[1]
 
 
 SHARED = blocks("python")[0]

@@ -17,7 +17,7 @@ from tests.support.waiting import DEADLINE_S, wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_postgres]
 
-SECTION = section("short-lived-processes")
+SECTION = section("Serverless functions")
 CODE = "\n".join([SHARED, *blocks("python", SECTION)])
 (ALWAYS_RUNNING,) = blocks("sh", SECTION)
 PREAMBLE = """

@@ -80,12 +80,6 @@ def test_a_question_finds_its_answer_among_the_first_five_hits(page: Page, quest
 
 
 @pytest.mark.needs_chromium
-def test_the_old_anchor_of_a_renamed_heading_leads_to_that_heading(page: Page) -> None:
-    page.goto((SITE / "docs/guides/recipes.html").as_uri() + "#periodic-jobs")
-    expect(page.get_by_role("heading", name="Periodic jobs (cron)")).to_be_in_viewport()
-
-
-@pytest.mark.needs_chromium
 def test_no_table_is_cut_off_on_a_wide_screen_or_a_laptop(page: Page) -> None:
     with_tables = [path for path in sorted(SITE.rglob("*.html")) if "table-wrapper" in path.read_text("utf-8")]
     assert SITE / "docs/configuration.html" in with_tables

@@ -25,7 +25,7 @@ def source() -> str:
 @on_each_page
 def test_each_quoted_message_is_in_the_source(name: str, source: str) -> None:
     """Outside of code, these pages use quotation marks only for the product's own words."""
-    prose = re.sub(r"```.*?```|`[^`]*`|<a id=.*?>", "", read(name), flags=re.DOTALL)
+    prose = re.sub(r"```.*?```|`[^`]*`", "", read(name), flags=re.DOTALL)
     quotes = [" ".join(quote.split()) for quote in re.findall(r'"([^"]+)"', prose)]
     assert quotes
     assert [quote for quote in quotes if quote not in source] == []

@@ -45,11 +45,6 @@ def prose(page: Path) -> str:
 
 
 def anchors(page: Path) -> set[str]:
-    """Return the anchors of a page's headings: lower case, without punctuation, with hyphens for spaces.
-
-    The old anchors of renamed headings count too.
-    """
-    text = prose(page)
-    headings = re.findall(r"^#+ (.*)", text, re.MULTILINE)
-    old_anchors = set(re.findall(r'<a id="([^"]+)"></a>', text))
-    return old_anchors | {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    """Return the anchors of a page's headings: lower case, without punctuation, with hyphens for spaces."""
+    headings = re.findall(r"^#+ (.*)", prose(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
