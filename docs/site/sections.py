@@ -3,23 +3,16 @@
 from __future__ import annotations
 
 import json
-import tomllib
 from collections.abc import Iterator
-from pathlib import Path
 
 from docutils import nodes
 from sphinx.application import Sphinx
-from sphinx.errors import ExtensionError
-
-WORDINGS = Path(__file__).with_name("wordings.toml")
 
 # By the start of a page's name; the first match counts. A question is more often about using the product than about its
 # history or its insides. Sphinx's own search covers the API's docstrings.
 WEIGHTS = {
     "api/": 0,
-    "docs/faq": 2,
     "docs/decisions/": 0.6,
-    "docs/upgrading-older": 0.6,
     "docs/ARCHITECTURE": 0.7,
     "docs/correctness": 0.7,
     "docs/errors": 0.8,
@@ -48,26 +41,14 @@ def _sections(app: Sphinx, name: str) -> Iterator[dict[str, object]]:
             "title": app.env.titles[name].astext(),
             "heading": section[0].astext(),
             "text": " ".join(part.astext() for part in own_parts),
-            "wordings": "",
             "weight": weight,
         }
-
-
-def _add_wordings(sections: list[dict[str, object]]) -> None:
-    """Give the FAQ's questions their other wordings."""
-    questions = [section for section in sections if section["page"] == "docs/faq"]
-    for start, wordings in tomllib.loads(WORDINGS.read_text("utf-8")).items():
-        found = [question for question in questions if str(question["anchor"]).startswith(f"#{start}")]
-        if len(found) != 1:
-            raise ExtensionError(f"{WORDINGS.name}: {len(found)} anchors of the FAQ begin with {start}, instead of one")
-        found[0]["wordings"] = wordings
 
 
 def _write(app: Sphinx, error: Exception | None) -> None:
     """Write a script rather than JSON, which a browser would not fetch for a site that is opened from the disk."""
     if error is None:
         sections = [section for name in sorted(app.env.found_docs) for section in _sections(app, name)]
-        _add_wordings(sections)
         (app.outdir / "_static" / "sections.js").write_text(f"const SECTIONS = {json.dumps(sections)};\n", "utf-8")
 
 

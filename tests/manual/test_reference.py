@@ -54,10 +54,3 @@ def test_the_doctors_table_has_each_check() -> None:
     table = (ROOT / "docs/guides/doctor.md").read_text("utf-8")
     rows = names.found(r"^\| `(\w+)` \| \[?(?:error|warning|advice)", table)
     assert rows == names.found(r'Finding\(\s*"(\w+)"', source)
-
-
-def test_the_faq_repeats_only_figures_of_the_page_of_limits() -> None:
-    figure = r"\b\d[\d,.]* (?:[KMG]iB|bytes|ms|s|seconds|minutes|hours|days)\b"
-    repeated = names.found(figure, (ROOT / "docs/faq.md").read_text("utf-8"))
-    assert repeated
-    assert repeated <= names.found(figure, (ROOT / "docs/limits.md").read_text("utf-8"))

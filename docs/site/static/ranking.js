@@ -78,10 +78,10 @@
   // BM25's usual constants: how soon a repeated word stops counting, and how much a long text is discounted.
   const K1 = 1.2;
   const B = 0.75;
-  const FIELD_WEIGHTS = { heading: 1.2, text: 1, wordings: 0.9, title: 0.3 };
+  const FIELD_WEIGHTS = { heading: 1.2, text: 1, title: 0.3 };
   // The share of a word's score that its synonyms earn too.
   const SYNONYM_SHARE = 0.7;
-  // The weight of a word that no question of the FAQ has. Such a word is more often chatter than the subject.
+  // The weight of a word that no heading has. Such a word is more often chatter than the subject.
   const UNUSUAL_WEIGHT = 0.5;
   const HITS_MAX = 20;
   // Sphinx gives an exact name 100, a Python object up to 26, and a page up to 16.
@@ -138,8 +138,7 @@
 
   const fields = Object.fromEntries(Object.keys(FIELD_WEIGHTS).map((name) => [name, indexField(name)]));
 
-  const questions = fields.heading.filter((_, number) => SECTIONS[number].page === "docs/faq");
-  const usualTerms = new Set([...questions, ...fields.wordings].flatMap(({ counts }) => [...counts.keys()]));
+  const usualTerms = new Set(fields.heading.flatMap(({ counts }) => [...counts.keys()]));
 
   function rarity(term) {
     const found = fields.text.filter(({ counts }) => counts.has(term)).length;
@@ -156,7 +155,7 @@
         const count = counts.get(term) ?? 0;
         score += (weight * fieldWeight * count) / (count + saturation);
       }
-      if (fields.text[number].counts.has(term) || fields.wordings[number].counts.has(term)) matched += weight;
+      if (fields.text[number].counts.has(term)) matched += weight;
     }
     return score * matched ** 0.25 * SECTIONS[number].weight;
   }
