@@ -15,8 +15,9 @@ from dataclasses import dataclass
 
 from tallymq._base.clock import monotonic
 from tallymq._base.tasks import end_tasks
-from tallymq._consume.handlers import ConsumerSpec, describe_error
+from tallymq._consume.handlers import describe_error
 from tallymq._consume.received import Work
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.access import opened
 from tallymq._inbox.bound import LONG, SHORT, Blocked, Bound
 from tallymq._inbox.sql import blockers

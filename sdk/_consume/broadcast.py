@@ -9,9 +9,9 @@ from collections.abc import Iterable, Sequence
 
 from tallymq._base.tasks import end_tasks
 from tallymq._consume.credit import CREDIT_BYTES, Credit, Prefetch
-from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.leases import Leased, Nack
 from tallymq._consume.received import Work, credit_bytes, message_of
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._consume.work_queue import WorkQueue
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import MESSAGING

@@ -19,12 +19,12 @@ from tallymq._consume.credit import Credit, Prefetch
 from tallymq._consume.dead_letter_log import DeadLetterLog
 from tallymq._consume.failures import FailedKeys
 from tallymq._consume.groups import join_group
-from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.leases import LeaseCalls, Leased, Nack, OutcomeBatcher
 from tallymq._consume.lost_leases import LostLeases
 from tallymq._consume.queue_turns import QueueTurns
 from tallymq._consume.received import Work, credit_bytes, message_of
 from tallymq._consume.runs import Runs, rest_of_run
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._consume.subscription import Subscription
 from tallymq._consume.work_queue import WorkQueue
 from tallymq._transport.access import ClusterAccess

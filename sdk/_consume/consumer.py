@@ -19,11 +19,12 @@ from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
 from tallymq._consume.final_failures import FinalFailures
 from tallymq._consume.group_commit import GroupCommit
-from tallymq._consume.handlers import ConsumerSpec, Outcome, Worker, describe_error
+from tallymq._consume.handlers import Worker, describe_error
 from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage, NoConnection, RunAlone
 from tallymq._consume.isolation import Isolation, Slot
 from tallymq._consume.leases import Nack, cut_reason
 from tallymq._consume.received import Work
+from tallymq._consume.spec import ConsumerSpec, Outcome
 from tallymq._db.tables import probe
 from tallymq._inbox.bound import Blocked
 from tallymq._produce.engine import Engine

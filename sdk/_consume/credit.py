@@ -7,7 +7,7 @@ import math
 import sys
 from collections.abc import Callable
 
-from tallymq._consume.handlers import ConsumerSpec
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._transport.channel import OpenStream
 from tallymq.proto import messaging_pb2
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from tallymq._consume.handlers import ConsumerSpec, describe_error
+from tallymq._consume.handlers import describe_error
 from tallymq._consume.inbox_outage import HandlingCancelled, NoConnection, RunAlone
 from tallymq._consume.interceptor import Failed, Interceptor
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._inbox.causes import Held
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import ADMIN

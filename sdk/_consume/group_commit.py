@@ -12,8 +12,9 @@ import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 
-from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.handlers import Worker
 from tallymq._consume.received import Work
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._inbox.inbox import EndedByHandler, NeedsOwnSnapshot
 
 log = logging.getLogger("tallymq")

@@ -6,8 +6,8 @@ import asyncio
 import logging
 from collections.abc import Sequence
 
-from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.leases import LeaseCalls
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN, MESSAGING
 from tallymq._transport.errors import PERMISSION_DENIED, is_unimplemented

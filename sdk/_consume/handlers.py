@@ -11,39 +11,31 @@ import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
-from dataclasses import dataclass, field, replace
-from typing import Literal, TypeVar
-from weakref import WeakSet
+from dataclasses import replace
+from typing import TypeVar
 
 from tallymq._base import flows, tracing
-from tallymq._base.callables import finish, is_async, is_pending, reject_unstarted
+from tallymq._base.callables import finish, is_pending, reject_unstarted
 from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait, Mailbox
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume import time_limit
 from tallymq._consume.call import Call
-from tallymq._consume.handler_names import Identify
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.lazy_results import require_done
-from tallymq._consume.pool_queue import PoolQueue
-from tallymq._consume.signature import Signature
-from tallymq._db.sources import Source
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.steps import Plain
 from tallymq._inbox.bound import LONG, Blocked, Bound
 from tallymq._inbox.claim import probe_inbox
-from tallymq._inbox.inbox import HandlerTimeout, Inbox, Sender
-from tallymq._inbox.keepalive import Keepalive
+from tallymq._inbox.inbox import HandlerTimeout, Inbox
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql.key_locks import probe_key_locks
 from tallymq.exceptions import ClosedError, StaleAttempt
-from tallymq.types import Decline, Message, Postpone, Retry
+from tallymq.types import Decline, Message, Postpone
 
 log = logging.getLogger("tallymq")
 
-Handler = Callable[..., object]
-Ordered = Literal["key"] | None
-Outcome = Literal["applied", "duplicate", "failed", "rejected"]
 Result = TypeVar("Result")
 
 ABANDONED_THREADS_MAX = 4
@@ -51,83 +43,6 @@ ABANDONED_THREADS_MAX = 4
 SPARE_S = 0.5
 """How long a worker that has closed its connection for another consumer waits before it opens a new one."""
 _NOT_ERRORS = (SplitBatch, Decline, Postpone)
-
-
-@dataclass(frozen=True, slots=True)
-class ConsumerSpec:
-    """The options of one @consumer."""
-
-    topic: str
-    group: str
-    handler: Handler
-    retry: Retry | None
-    concurrency: int
-    ordered: Ordered
-    lease_ms: int
-    from_start: bool
-    source: Source | None
-    batch: int = 0
-    """The most messages per transaction; 0 passes single messages."""
-    group_commit: bool = False
-    """Whether the handler is called for each message of a batch, and not once with the list."""
-    bisects: bool = False
-    """Whether a failed batch is halved until its bad messages are alone. Otherwise all its messages run alone."""
-    takes_unordered_topic: bool = False
-    """Whether `ordered` only groups a key's messages into batches, so that the topic need not have key order."""
-    prefetch: int | None = None
-    timeout_s: float | None = None
-    """How long one call of the handler may take."""
-    abandon_after_s: float | None = None
-    """How long an async handler may go on after its cancellation; None for no limit."""
-    async_inbox: bool = False
-    """Whether the handler decorates an async function and has an async inbox, which needs the event loop."""
-    async_client: bool = False
-    signature: Signature = field(default_factory=Signature)
-    start_at_ms: int = 0
-    """Where a new group starts unless `from_start` is set; 0 for the end."""
-    tags: str = ""
-    where: str = ""
-    broadcast: bool = False
-    """Whether this is a broadcast consumer. If so, `group` is empty."""
-    has_default_group: bool = False
-    """Whether `group` comes from the client's `service`."""
-    identify: Identify | None = None
-    """Tells the cluster which handler this is. Without it, the consumer is compared with no other."""
-    sender: Sender | None = None
-    """Sends what the handler publishes on its `db`. It is set when the consumer starts."""
-    interceptor: Interceptor | None = None
-    keepalive: Keepalive | None = None
-    pool_queue: PoolQueue | None = None
-    peers: WeakSet[Worker] = field(default_factory=WeakSet, compare=False)
-    """The workers of all the client's consumers that have the same `source`."""
-    on_outcome: Callable[[Outcome, int], None] | None = None
-    """Called on the loop with an outcome and a number of messages, once their transaction has ended."""
-
-    @property
-    def takes_lists(self) -> bool:
-        """Whether the handler gets a list of messages."""
-        return self.batch > 0 and not self.group_commit
-
-    @property
-    def takes_runs(self) -> bool:
-        """Whether the consumer leases several messages of a key at once on a key-ordered topic.
-
-        A batch handler may rely on one message for each key, and a handler without an inbox on how little a crash
-        repeats. So those must ask for it.
-        """
-        return self.ordered == "key" or (self.source is not None and not self.takes_lists)
-
-    @property
-    def is_async(self) -> bool:
-        """Whether the handler is called on the event loop, and not in a thread."""
-        return self.async_inbox or is_async(self.handler)
-
-    @property
-    def abandon_at_s(self) -> float | None:
-        """The age at which the worker leaves a call behind; None if it never does."""
-        if self.timeout_s is None or not self.is_async:
-            return self.timeout_s
-        return None if self.abandon_after_s is None else self.timeout_s + self.abandon_after_s
 
 
 class HandlerExited(Exception):

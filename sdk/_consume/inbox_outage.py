@@ -18,7 +18,8 @@ from collections.abc import Callable, Sequence
 from tallymq._base.backoff import backoff_s
 from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait
-from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
+from tallymq._consume.handlers import Worker, describe_error
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.visibility import Unreadable
 from tallymq._inbox.bound import Blocked
 from tallymq._inbox.horizon import Pruned

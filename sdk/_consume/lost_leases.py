@@ -6,7 +6,7 @@ import asyncio
 import logging
 import math
 
-from tallymq._consume.handlers import ConsumerSpec
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import TallyError

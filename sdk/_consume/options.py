@@ -9,8 +9,8 @@ from __future__ import annotations
 from tallymq._base import times
 from tallymq._base.records import check_name
 from tallymq._base.settings import check_seconds
-from tallymq._consume.handlers import ConsumerSpec, Ordered
 from tallymq._consume.puller import PullSpec
+from tallymq._consume.spec import ConsumerSpec, Ordered
 from tallymq.exceptions import ConfigurationError, refusal_error
 from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.refusals import Error

@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from tallymq._base.settings import SETTLE_S_MIN
 from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
-from tallymq._consume.handlers import ConsumerSpec, describe_error
+from tallymq._consume.handlers import describe_error
 from tallymq._consume.leases import Nack, cut_reason
 from tallymq._consume.received import Work
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._transport.access import ClusterAccess
 from tallymq.exceptions import ClosedError, ConfigurationError, DecodeError, ForkedHandleError, Unavailable
 from tallymq.types import Message

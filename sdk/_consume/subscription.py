@@ -11,7 +11,7 @@ from typing import Protocol
 
 from tallymq._consume.conflict_log import ConflictLog
 from tallymq._consume.credit import KEY_RECORDS_MAX, RUN_RECORDS_MAX, Credit, Prefetch
-from tallymq._consume.handlers import ConsumerSpec
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import MESSAGING, OpenStream
 from tallymq._transport.errors import BROKEN

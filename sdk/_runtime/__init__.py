@@ -4,6 +4,7 @@
   runs them on a thread for the blocking client. `startup`, `signals` and `health` serve a worker process.
 - Operations: `flows` has the client's calls, `sending` the commit of a database transaction with its messages, and
   `handles` the objects that both clients return. `topics` creates the declared topics before their first use.
+  `databases` holds the checker and the inbox, and finds the transaction that a message joins.
 - Mistakes: `open_transactions` tracks the open database transactions, and `immediate` refuses a publish that is not
   part of one. `renaming` keeps a renamed service from applying messages again.
 """

@@ -22,8 +22,8 @@ from contextlib import suppress
 from functools import partial
 
 from tallymq._consume.broadcast import READ, first_read
-from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.received import message_of
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import BackgroundSql, Make, Result
 from tallymq._db.sources import Source, without_sessions
 from tallymq._db.steps import Rows, Statement, text

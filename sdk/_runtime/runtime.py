@@ -19,11 +19,12 @@ from tallymq._base.settings import SETTLE_S_MIN, Settings
 from tallymq._base.tasks import complete_all, finish_within, stop_tasks
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
-from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.handlers import Worker
 from tallymq._consume.interceptor import Consuming, Interceptor
 from tallymq._consume.isolation import Isolation
 from tallymq._consume.pool_queue import PoolQueue
 from tallymq._consume.puller import Puller, PullSpec
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import HANGING_MAX, BackgroundSql
 from tallymq._db.identity import Identity
 from tallymq._db.sources import Source

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from tallymq._base.metrics_server import page_of
 from tallymq._base.threads import DaemonThreads
-from tallymq._consume.handlers import Outcome
+from tallymq._consume.spec import Outcome
 
 log = logging.getLogger("tallymq.sink")
 

@@ -14,8 +14,8 @@ from django.db.backends.base.creation import BaseDatabaseCreation
 from django.utils.module_loading import import_string
 
 from tallymq._base.callables import check_function, is_async
-from tallymq._consume.handlers import Handler
 from tallymq._consume.signature import Signature, signature_of, warn_if_not_decoded
+from tallymq._consume.spec import Handler
 from tallymq._db.urls import is_url
 from tallymq.client import Tally
 from tallymq.django.sources import source_of_alias

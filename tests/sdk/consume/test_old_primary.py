@@ -11,7 +11,7 @@ from django.db import connections
 
 from tallymq import Retry, Tally
 from tallymq._consume import inbox_outage
-from tallymq._consume.handlers import ConsumerSpec
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import BackgroundSql
 from tallymq._db.reach import Demoted, require_primary
 from tallymq._db.sources import source_of

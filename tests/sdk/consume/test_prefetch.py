@@ -9,7 +9,7 @@ from tallymq import AsyncTally, ConfigurationError, Retry, Tally
 from tallymq._base.records import queue_of_key
 from tallymq._consume import buffer
 from tallymq._consume.credit import NODE_RECORDS_MIN, Prefetch
-from tallymq._consume.handlers import ConsumerSpec
+from tallymq._consume.spec import ConsumerSpec
 from tests.support.sdk.banks import balance
 from tests.support.waiting import until, wait_for
 

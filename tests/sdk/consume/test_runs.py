@@ -6,7 +6,7 @@ import pytest
 
 from tallymq import AsyncTally, Reject, Tally
 from tallymq._consume import buffer, credit
-from tallymq._consume.handlers import ConsumerSpec
+from tallymq._consume.spec import ConsumerSpec
 from tests.compatibility.releases import VERSION_0_6, export
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.nodes import Cluster

@@ -9,7 +9,8 @@ import pytest
 
 from tallymq import Message, Retry, StaleAttempt
 from tallymq._base.threads import DaemonThreads
-from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.handlers import Worker
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import BackgroundSql
 from tallymq._db.sources import source_of
 from tallymq._db.steps import now_ms

@@ -16,7 +16,8 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Message, Retry, Tally
-from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.handlers import Worker
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.adapter import drive
 from tallymq._db.drivers.sqlite import SqliteAdapter
 from tallymq._db.sources import source_of
@@ -38,7 +39,8 @@ databases = {"default": {**server, "NAME": "postgres"}, "by hand": {**server, "N
 settings.configure(DATABASES=databases, INSTALLED_APPS=["tallymq.django"], TALLYMQ={})
 django.setup()
 
-from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.handlers import Worker
+from tallymq._consume.spec import ConsumerSpec
 from tallymq.django.sources import source_of_alias
 from tests.support.sdk.adapters import DUPLICATE, Kit, delivered
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tallymq import Message, Reject, Retry, Tally
-from tallymq._consume.handlers import Ordered
+from tallymq._consume.spec import Ordered
 from tallymq.exceptions import Refused
 from tallymq.memory import Broker
 from tests.support.nodes import Cluster
