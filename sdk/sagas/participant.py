@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 from tallymq._base.encoding import encode_body
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
-from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.interceptor import Consuming, Failed
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.adapter import adapter_of
 from tallymq._db.guard import call_for_effect
 from tallymq._db.steps import Rows, Statement, now_ms
