@@ -1,0 +1,39 @@
+"""The end of CI's output says what has failed."""
+
+import subprocess
+import sys
+
+from tests.support.paths import ROOT
+
+TESTS = """
+def test_good():
+    pass
+
+def test_bad():
+    print("chat" + "ter")
+    assert 1 + 1 == 3
+"""
+
+
+def test_the_output_ends_with_the_details_and_the_names_of_the_failures(tmp_path):
+    (tmp_path / "test_some.py").write_text(TESTS)
+    logs = tmp_path / "build/ci"
+    logs.mkdir(parents=True)
+    tested = subprocess.run([sys.executable, "-m", "pytest", "-rA"], cwd=tmp_path, capture_output=True, text=True)
+    (logs / "test.log").write_text(tested.stdout)
+    (logs / "static.log").write_text("sdk/aio.py:1: error: Name is not defined\n")
+
+    shown = subprocess.check_output([ROOT / ".ci/failures", "static", "test"], cwd=tmp_path, text=True)
+
+    assert "sdk/aio.py:1: error" in shown
+    assert "assert (1 + 1) == 3" in shown
+    assert "chatter" not in shown
+    assert "test_good" not in shown
+    assert shown.splitlines()[-2].startswith("FAILED test_some.py::test_bad")
+    assert shown.splitlines()[-1] == "Repeat with: .ci/run static test"
+
+
+def test_an_unknown_part_is_refused():
+    ran = subprocess.run([ROOT / ".ci/run", "long"], capture_output=True, text=True)
+    assert ran.returncode == 2
+    assert "There is no part long" in ran.stderr
