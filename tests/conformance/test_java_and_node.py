@@ -82,7 +82,7 @@ def test_javas_loops_back_off_after_a_start_on_a_read_only_database(tmp_path):
 
 @pytest.mark.needs_java
 def test_the_wait_for_a_barrier_does_not_count_towards_javas_time_limit(tmp_path):
-    @scenario("lost-workers")
+    @scenario("stuck-messages-after-a-workers-machine-dies")
     def block_an_action(rig):
         broker = rig.broker
 

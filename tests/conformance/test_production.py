@@ -1,5 +1,6 @@
 """The manual's table of libraries equals the results of the production level."""
 
+import random
 import re
 
 import pytest
@@ -10,6 +11,7 @@ from tests.conformance.production.steps import expect_committed
 from tests.conformance.rig import scenario
 from tests.conformance.runner import PRODUCTION_RULES, PRODUCTION_SCENARIOS, assert_conforms, report, run
 from tests.support.paths import ROOT
+from tests.support.seeds import SAMPLE_SEED
 
 JAVA = pytest.param("Java", marks=pytest.mark.needs_java)
 NODE = pytest.param("Node.js", marks=pytest.mark.needs_npm)
@@ -48,22 +50,28 @@ def test_the_table_names_only_what_the_source_has(library):
     assert names_in(options) - names_in(source) == set()
 
 
-@pytest.mark.parametrize("is_slow", [False, pytest.param(True, marks=pytest.mark.soak)], ids=["quick", "slow"])
+def is_sampled(each, library):
+    """CI tries the quick scenarios of each rule on one library. The soak tries all the others."""
+    return not each.is_slow and library == random.Random(f"{SAMPLE_SEED} {each.rule}").choice(list(SOURCES))
+
+
+@pytest.mark.parametrize("is_sample", [True, pytest.param(False, marks=pytest.mark.soak)], ids=["sample", "rest"])
 @pytest.mark.parametrize("database", DATABASES)
 @pytest.mark.parametrize("library", LIBRARIES)
-def test_a_library_does_what_the_table_says(library, database, is_slow, tmp_path):
-    scenarios = [each for each in PRODUCTION_SCENARIOS if each.is_slow == is_slow]
+def test_a_library_does_what_the_table_says(library, database, is_sample, tmp_path):
+    scenarios = [each for each in PRODUCTION_SCENARIOS if is_sampled(each, library) == is_sample]
     verdicts = run(command_of(library, database), tmp_path, database, scenarios)
     unmet = [verdict for verdict in verdicts if verdict.result != "passed"]
     denied = {rule for rule, cell in column_of(library).items() if cell == "no"} & {each.rule for each in scenarios}
     assert {verdict.scenario.rule for verdict in unmet} == denied, report(unmet)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.needs_mariadb
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_other_schemas_and_partitions_on_mariadb(library, tmp_path):
     """Only on MySQL does a library read its tables after the handler, and only there can no INSERT name its key."""
-    rules = {"other-schemas", "partitioned-tables"}
+    rules = {"multi-tenancy-a-schema-for-each-tenant", "partitioning-the-inbox"}
     scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule in rules and not each.is_slow]
     assert_conforms(command_of(library, "mariadb"), tmp_path, "mariadb", scenarios)
 
@@ -74,7 +82,7 @@ def test_other_schemas_and_partitions_on_mariadb(library, tmp_path):
 def test_a_renewal_replaces_a_connected_channel(library, tmp_path):
     """gRPC reconnects by itself with a channel's first certificate, so these libraries cannot wait for a new one."""
 
-    @scenario("certificates")
+    @scenario("tls-certificate-renewal")
     def renew_while_connected(rig):
         with secured(rig) as account:
             for name in ("client", "renewed"):

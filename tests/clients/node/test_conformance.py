@@ -31,6 +31,8 @@ def test_node_leaves_the_snapshot_to_the_handler(tmp_path):
 def test_each_pool_survives_a_failover_and_a_connection_limit(stack, database, tmp_path):
     # There the client cannot discard a connection, and reports that it is not live.
     keeps_connections = stack == "kysely" and database == "postgresql"
-    rules = {"connection-limits"} if keeps_connections else {"connection-limits", "failovers"}
+    rules = {"too-many-database-connections"}
+    if not keeps_connections:
+        rules.add("database-failover")
     scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule in rules]
     assert_conforms([*nodejs.program("conformance"), stack], tmp_path, database, scenarios)

@@ -49,7 +49,8 @@ def test_it_conforms(tmp_path):
 
 
 def test_its_pool_survives_a_failover_and_a_connection_limit(tmp_path):
-    scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule in {"connection-limits", "failovers"}]
+    rules = {"too-many-database-connections", "database-failover"}
+    scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule in rules]
     assert_conforms(conformance_program(), tmp_path, scenarios=scenarios)
 
 

@@ -27,21 +27,21 @@ OUTAGE_S = 15
 CONNECTIONS_MAX = 20
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def the_gateway_loses_one_leader(rig: Rig) -> str:
     with site_of(rig) as site, gateways_of(site) as (gateways, name):
         hide_leaders(site)
         return cut_in_each_setup(site, gateways, name, lost=[site.nodes[1]])
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def the_gateway_loses_all_nodes(rig: Rig) -> str:
     with site_of(rig) as site, gateways_of(site) as (gateways, name):
         hide_leaders(site)
         return cut_in_each_setup(site, gateways, name, lost=site.nodes)
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def the_forwarding_node_loses_the_leader(rig: Rig) -> str:
     with site_of(rig) as site:
         *followers, leader = site.nodes
@@ -50,7 +50,7 @@ def the_forwarding_node_loses_the_leader(rig: Rig) -> str:
         return cut_in_each_setup(site, followers, site.address, lost=[leader], prepare=lambda: site.lead_all(leader))
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def the_gateway_of_a_mere_consumer_loses_one_leader(rig: Rig) -> str:
     """The client sends nothing that could fail, and the other shard goes on delivering."""
     with site_of(rig) as site, gateways_of(site) as ((used, spare), _), spare.channel() as channel:
@@ -76,7 +76,7 @@ def the_gateway_of_a_mere_consumer_loses_one_leader(rig: Rig) -> str:
     return f"longest delivery {pause_s:.1f} s"
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def a_gateway_behind_a_proxy_that_balances_each_stream_is_cut_off(rig: Rig) -> str:
     """The proxy checks only the port, so it goes on choosing that gateway for every other stream and call."""
     with site_of(rig) as site, gateways_of(site) as (gateways, _):
@@ -98,7 +98,7 @@ def a_gateway_behind_a_proxy_that_balances_each_stream_is_cut_off(rig: Rig) -> s
     return "; ".join(pauses)
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def a_client_opens_few_connections_while_no_gateway_has_a_leader(rig: Rig) -> str:
     """Two nodes of three are dead, so another server would be no better."""
     with site_of(rig) as site, gateways_of(site) as (gateways, _):

@@ -111,28 +111,28 @@ def gateways_of(site: Site) -> Iterator[tuple[list[Node], str]]:
             site.rig.stop()
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def the_leader_vanishes(rig: Rig) -> str:
     with site_of(rig) as site:
         site.cut_off(site.start_on_leader(), from_clients=True, from_nodes=True)
         return site.load.run(HOLD_S)
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def the_leader_answers_but_has_lost_its_peers(rig: Rig) -> str:
     with site_of(rig) as site:
         site.cut_off(site.start_on_leader(), from_clients=False, from_nodes=True)
         return site.load.run(HOLD_S)
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def only_the_clients_lose_the_leader(rig: Rig) -> str:
     with site_of(rig) as site:
         site.cut_off(site.start_on_leader(), from_clients=True, from_nodes=False)
         return site.load.run(HOLD_S)
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def the_link_between_two_leaders_is_cut(rig: Rig) -> str:
     with site_of(rig, balance_interval_ms=5_000) as site:
         near = site.start_on_leader()
@@ -143,7 +143,7 @@ def the_link_between_two_leaders_is_cut(rig: Rig) -> str:
         return site.load.run(HOLD_S)
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def a_nat_forgets_the_idle_connections(rig: Rig) -> str:
     with site_of(rig) as site:
         site.start_on_leader()
@@ -155,7 +155,7 @@ def a_nat_forgets_the_idle_connections(rig: Rig) -> str:
         return site.load.run(HOLD_S)
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def a_client_starts_while_the_first_address_is_gone(rig: Rig) -> str:
     with site_of(rig) as site:
         first, second, _ = site.nodes
@@ -168,12 +168,12 @@ def a_client_starts_while_the_first_address_is_gone(rig: Rig) -> str:
         return f"start {start_s:.1f} s, {site.load.run(HOLD_S / 2)}"
 
 
-@scenario("lost-nodes", database="postgresql")
+@scenario("node-failures-and-network-partitions", database="postgresql")
 def the_node_of_an_idle_checker_vanishes(rig: Rig) -> str:
     return lose_the_node_of_an_idle_checker(rig, from_clients=True)
 
 
-@scenario("lost-nodes", database="postgresql")
+@scenario("node-failures-and-network-partitions", database="postgresql")
 def the_node_of_an_idle_checker_loses_its_peers(rig: Rig) -> str:
     """Its heartbeats go on."""
     return lose_the_node_of_an_idle_checker(rig, from_clients=False)
@@ -210,7 +210,7 @@ def lose_the_node_of_an_idle_checker(rig: Rig, *, from_clients: bool) -> str:
         return f"first check answered after {time.monotonic() - began_s:.1f} s"
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def a_gateway_vanishes(rig: Rig) -> str:
     with site_of(rig) as site, gateways_of(site) as (gateways, address):
         site.start(node=address)

@@ -48,7 +48,7 @@ def vanish(rig: Rig) -> str:
     return f"longest delivery {time.monotonic() - began_s:.1f} s"
 
 
-@scenario("keepalives", database="postgresql")
+@scenario("tcp-keepalives-and-timeouts-on-postgresql", database="postgresql")
 def a_worker_vanishes_between_two_statements(rig: Rig) -> str:
     start(rig)
     # The server's last reply must be acknowledged, which TCP may delay by 200 ms.
@@ -57,7 +57,7 @@ def a_worker_vanishes_between_two_statements(rig: Rig) -> str:
     return vanish(rig)
 
 
-@scenario("keepalives", database="postgresql")
+@scenario("tcp-keepalives-and-timeouts-on-postgresql", database="postgresql")
 def a_worker_with_the_timeout_vanishes_before_a_reply(rig: Rig) -> str:
     handler = start(rig, database_tcp_timeout_ms=TCP_TIMEOUT_MS)
     rig.database.run("SELECT pg_advisory_lock(1)")
@@ -66,7 +66,7 @@ def a_worker_with_the_timeout_vanishes_before_a_reply(rig: Rig) -> str:
     return vanish(rig)
 
 
-@scenario("keepalives", database="postgresql")
+@scenario("tcp-keepalives-and-timeouts-on-postgresql", database="postgresql")
 def a_live_handler_may_idle_for_longer(rig: Rig) -> None:
     handler = start(rig, database_tcp_timeout_ms=TCP_TIMEOUT_MS)
     end_s = time.monotonic() + IDLE_S

@@ -12,12 +12,12 @@ WIRE_BYTES_MAX = 1.2 * TOTAL_BYTES
 """Allows for the headers of TCP and TLS, and for the client's other calls."""
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def a_large_message_crosses_a_thin_uplink_once(rig: Rig) -> str:
     return send_at_once(rig, count=1, rate="1mbit")
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def many_small_messages_cross_a_thin_uplink_once(rig: Rig) -> str:
     """Each is quick to send, but waits behind the others for longer than the default timeout."""
     return send_at_once(rig, count=200, rate="512kbit", timeout_ms=50_000)

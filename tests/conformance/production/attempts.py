@@ -4,7 +4,7 @@ from tests.conformance.broker import NEVER_MS
 from tests.conformance.rig import Rig, expect, scenario
 
 
-@scenario("postponing")
+@scenario("snooze-postponing-a-message-without-using-an-attempt")
 def postponing_rolls_back_and_keeps_the_attempt(rig: Rig) -> None:
     rig.broker.allow_attempts(1)
     rig.start()
@@ -22,7 +22,7 @@ def postponing_rolls_back_and_keeps_the_attempt(rig: Rig) -> None:
     expect("the logged errors", rig.program.peek_all(event="log", level="error"), [])
 
 
-@scenario("postponing")
+@scenario("snooze-postponing-a-message-without-using-an-attempt")
 def a_postponed_message_waits_in_the_lag_and_frees_its_worker(rig: Rig) -> None:
     broker = rig.broker
     broker.allow_attempts(1)
@@ -36,7 +36,7 @@ def a_postponed_message_waits_in_the_lag_and_frees_its_worker(rig: Rig) -> None:
     expect("further calls of the handler", rig.program.peek_all(event="handling"), [])
 
 
-@scenario("the-last-attempt")
+@scenario("detecting-the-last-attempt")
 def a_handler_marks_its_job_as_failed_in_the_last_attempt(rig: Rig) -> None:
     rig.broker.allow_attempts(2)
     rig.start()

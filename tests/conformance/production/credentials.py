@@ -13,7 +13,7 @@ REVOCATION_S = 5
 """A deleted key ends its streams within this time."""
 
 
-@scenario("access-keys", is_slow=True)
+@scenario("credential-rotation", is_slow=True)
 def a_key_is_rotated_with_no_failed_call(rig: Rig) -> None:
     numbers = itertools.count()
 
@@ -44,7 +44,7 @@ def a_key_is_rotated_with_no_failed_call(rig: Rig) -> None:
         expect("the number of rows", len(rig.database.effects()), next(numbers) + 1)
 
 
-@scenario("certificates", is_slow=True)
+@scenario("tls-certificate-renewal", is_slow=True)
 def a_renewed_certificate_is_used_for_the_next_connection(rig: Rig) -> None:
     """The two certificates have different names, so the grants show which one the client presents."""
     with secured(rig) as account:
@@ -71,7 +71,7 @@ def a_renewed_certificate_is_used_for_the_next_connection(rig: Rig) -> None:
         rig.expect_handled("before", "early", "meanwhile", "after", "received")
 
 
-@scenario("grants", is_slow=True)
+@scenario("least-privilege-the-permissions-that-a-service-needs", is_slow=True)
 def every_option_works_with_the_least_grants(rig: Rig) -> None:
     with secured(rig) as account:
         broker = rig.broker

@@ -28,7 +28,7 @@ def cut_database(rig: Rig) -> None:
     rig.database_link.heal()
 
 
-@scenario("failing-loops")
+@scenario("background-tasks-that-keep-failing")
 def health_names_checks_that_fail_after_a_rotation_and_stays_ready(rig: Rig) -> None:
     def names_checks(health: Event) -> bool:
         has_other_problem = any("keeps failing" not in problem for problem in health["problems"])
@@ -44,7 +44,7 @@ def health_names_checks_that_fail_after_a_rotation_and_stays_ready(rig: Rig) -> 
     wait_health(rig, "that checks work again", lambda health: not names_checks(health))
 
 
-@scenario("failovers")
+@scenario("database-failover")
 def handlers_and_checks_leave_an_old_primary(rig: Rig) -> None:
     """Twice the database's name leads to a read-only server for a while. That server keeps its connections open."""
     link = rig.database_link
@@ -77,7 +77,7 @@ def handlers_and_checks_leave_an_old_primary(rig: Rig) -> None:
         rig.stop()
 
 
-@scenario("read-only-spells")
+@scenario("a-read-only-database")
 def a_service_starts_during_a_read_only_spell_and_stays_live(rig: Rig) -> None:
     labels = [f"credit-{number}" for number in range(WORKERS)]
     create_account(rig.database)
@@ -92,7 +92,7 @@ def a_service_starts_during_a_read_only_spell_and_stays_live(rig: Rig) -> None:
     expect_committed(rig.transfer("after"))
 
 
-@scenario("read-only-spells", is_slow=True)
+@scenario("a-read-only-database", is_slow=True)
 def logins_back_off_during_a_read_only_spell(rig: Rig) -> str:
     labels = [f"credit-{number}" for number in range(20)]
     proxy = rig.database_link.proxy
@@ -123,7 +123,7 @@ def fail_handlers(rig: Rig) -> None:
         handler.apply()
 
 
-@scenario("connection-limits")
+@scenario("too-many-database-connections")
 def one_free_connection_serves_all_workers(rig: Rig) -> None:
     labels = [f"credit-{number}" for number in range(3 * WORKERS)]
     create_account(rig.database, connections=1)

@@ -14,7 +14,7 @@ def visible(rig: Rig) -> list[str]:
     return sorted(map(label_of, rig.broker.stored(rig.broker.outgoing)))
 
 
-@scenario("short-lived-processes")
+@scenario("serverless-functions-cron-jobs-and-other-short-lived-processes")
 def a_flush_says_whether_the_broker_has_the_commit(rig: Rig) -> None:
     rig.start(topic="", timeout_ms=TIMEOUT_MS)
     # A library may learn of the commit on any connection, also before the reply to its COMMIT.
@@ -29,7 +29,7 @@ def a_flush_says_whether_the_broker_has_the_commit(rig: Rig) -> None:
         expect("the visible messages", visible(rig), [sender.label])
 
 
-@scenario("short-lived-processes")
+@scenario("serverless-functions-cron-jobs-and-other-short-lived-processes")
 def a_flush_waits_for_no_open_transaction(rig: Rig) -> None:
     rig.start(timeout_ms=TIMEOUT_MS)
     expect("a flush with nothing to do", rig.program.flush(TIMEOUT_MS), True)
@@ -48,7 +48,7 @@ def a_flush_waits_for_no_open_transaction(rig: Rig) -> None:
     rig.expect_agreement(sender)
 
 
-@scenario("short-lived-processes", is_slow=True)
+@scenario("serverless-functions-cron-jobs-and-other-short-lived-processes", is_slow=True)
 def a_frozen_process_has_sent_its_message_and_goes_on_after_a_thaw(rig: Rig) -> None:
     rig.start(topic="")
     expect_committed(rig.transfer("before"))

@@ -12,7 +12,7 @@ OVERTAKING_MAX = 10
 """How many handlers of a slow topic may end before another topic's turn. A single queue needs three times as many."""
 
 
-@scenario("time-limits")
+@scenario("handler-timeout")
 def a_hung_handler_fails_its_attempt_and_cannot_commit(rig: Rig) -> None:
     """Every worker hangs with its locks, and wakes only after the next attempt has committed."""
     rig.start(workers=2, handler_timeout_ms=TIME_LIMIT_MS)
@@ -41,7 +41,7 @@ def a_hung_handler_fails_its_attempt_and_cannot_commit(rig: Rig) -> None:
     rig.expect_handled("first", "second", "later", "last")
 
 
-@scenario("slow-topics")
+@scenario("sharing-a-connection-pool-among-topics")
 def a_stuck_topic_leaves_the_workers_of_another_free(rig: Rig) -> None:
     rig.start(workers=2, other_topic=rig.broker.outgoing)
     rig.broker.send(*(f"mail-{number}" for number in range(6)))
@@ -55,7 +55,7 @@ def a_stuck_topic_leaves_the_workers_of_another_free(rig: Rig) -> None:
     rig.drain()
 
 
-@scenario("slow-topics")
+@scenario("sharing-a-connection-pool-among-topics")
 def topics_take_turns_at_a_small_pool(rig: Rig) -> None:
     broker = rig.broker
     mails = [f"mail-{number}" for number in range(BACKLOG)]
@@ -77,7 +77,7 @@ def warnings_of_the_pool(rig: Rig) -> list[str]:
     return [line["text"] for line in rig.program.peek_all(event="log", level="warning") if "pool" in line["text"]]
 
 
-@scenario("other-schemas")
+@scenario("multi-tenancy-a-schema-for-each-tenant")
 def a_handler_switches_to_a_schema_without_the_clients_tables(rig: Rig) -> None:
     database = rig.database
     tenant = f"{database.name}_tenant"
@@ -98,7 +98,7 @@ def a_handler_switches_to_a_schema_without_the_clients_tables(rig: Rig) -> None:
     expect("the tenant's rows", database.run(f"SELECT label FROM {tenant}.effect"), ["credit"])
 
 
-@scenario("starting-and-stopping")
+@scenario("startup-order-and-application-lifecycle")
 def handlers_run_only_while_the_applications_resource_is_open(rig: Rig) -> None:
     program = rig.program
     labels = [f"credit-{number}" for number in range(12)]
@@ -132,7 +132,7 @@ def handlers_run_only_while_the_applications_resource_is_open(rig: Rig) -> None:
     rig.expect_agreement()
 
 
-@scenario("without-a-database")
+@scenario("publishing-and-consuming-without-a-database")
 def a_service_without_a_database_sends_and_receives_at_least_once(rig: Rig) -> None:
     rig.start(has_database=False, lease_ms=5_000)
     wait_ready(rig)
@@ -151,7 +151,7 @@ def a_service_without_a_database_sends_and_receives_at_least_once(rig: Rig) -> N
     rig.expect_handled(dead=("second",))
 
 
-@scenario("other-schemas", database="postgresql")
+@scenario("multi-tenancy-a-schema-for-each-tenant", database="postgresql")
 def a_handler_may_take_a_role_without_rights_on_the_librarys_tables(rig: Rig) -> None:
     """That is the usual way to use row-level security."""
     role = f"{rig.database.name}_tenant"

@@ -7,7 +7,7 @@ from tests.conformance.rig import Rig, scenario
 from tests.support.tcp_proxy import TcpProxy
 
 
-@scenario("lost-nodes")
+@scenario("node-failures-and-network-partitions")
 def a_client_leaves_a_silent_node_behind_a_balancer(rig: Rig) -> None:
     """The node stays frozen, and the balancer still gives it every third connection."""
     with secured(rig) as account:

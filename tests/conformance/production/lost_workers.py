@@ -27,7 +27,7 @@ def apply_after_one_crash(handler: Transaction) -> None:
     handler.apply()
 
 
-@scenario("lost-workers")
+@scenario("stuck-messages-after-a-workers-machine-dies")
 def the_locks_of_a_vanished_worker_stop_no_other_key(rig: Rig) -> None:
     """The database keeps the dead transactions until the runner follows the advice. One worker is left."""
     database = rig.database
@@ -73,7 +73,7 @@ def the_locks_of_a_vanished_worker_stop_no_other_key(rig: Rig) -> None:
     wait_ready(rig)
 
 
-@scenario("lost-workers")
+@scenario("stuck-messages-after-a-workers-machine-dies")
 def the_keys_flow_soon_after_a_short_lock(rig: Rig) -> None:
     """All workers wait at once. That must not give their messages the long delays that suit a lasting block."""
     database = rig.database
@@ -103,7 +103,7 @@ def the_keys_flow_soon_after_a_short_lock(rig: Rig) -> None:
     rig.expect_handled(*keys, *(f"{key}-locked" for key in keys))
 
 
-@scenario("lost-workers", is_slow=True)
+@scenario("stuck-messages-after-a-workers-machine-dies", is_slow=True)
 def a_message_behind_a_live_handler_takes_effect_once_and_in_order(rig: Rig) -> None:
     """The first process is paused for longer than its lease, and then commits."""
     rig.start(lease_ms=LEASE_MS)
@@ -138,7 +138,7 @@ def joined(*settings: str) -> str:
     return "concat_ws(' ', " + ", ".join(f"current_setting('{name}')" for name in settings) + ")"
 
 
-@scenario("lost-workers")
+@scenario("stuck-messages-after-a-workers-machine-dies")
 def a_handler_keeps_the_lock_timeout_of_its_connection(rig: Rig) -> None:
     database = rig.database
     if database.dialect is POSTGRESQL:
@@ -156,7 +156,7 @@ def a_handler_keeps_the_lock_timeout_of_its_connection(rig: Rig) -> None:
         expect("a handler's lock timeout", settings_in(rig, rig.deliver(label), expression), wanted)
 
 
-@scenario("keepalives", database="postgresql")
+@scenario("tcp-keepalives-and-timeouts-on-postgresql", database="postgresql")
 def only_a_handlers_transaction_has_keepalives(rig: Rig) -> None:
     expression = joined(*KEEPALIVES)
     (defaults,) = rig.database.run(f"SELECT {expression}")
@@ -184,7 +184,7 @@ def only_a_handlers_transaction_has_keepalives(rig: Rig) -> None:
     expect("the stricter settings", settings_with("lax", database_tcp_timeout_ms=50_000), "7 5 3 40000")
 
 
-@scenario("keepalives", database="postgresql")
+@scenario("tcp-keepalives-and-timeouts-on-postgresql", database="postgresql")
 def a_server_that_refuses_keepalives_keeps_working(rig: Rig) -> None:
     rig.database_link.misspell("tcp_keepalives_idle")
     rig.start()
@@ -195,7 +195,7 @@ def a_server_that_refuses_keepalives_keeps_working(rig: Rig) -> None:
     wait_ready(rig)
 
 
-@scenario("keepalives", database="postgresql")
+@scenario("tcp-keepalives-and-timeouts-on-postgresql", database="postgresql")
 def a_consumer_works_without_the_right_to_call_set_config(rig: Rig) -> None:
     """Some take that right away, so that a query cannot change the tenant of row-level security."""
     create_account(rig.database)

@@ -11,7 +11,7 @@ def publish_plainly(rig: Rig, transaction: Transaction, label: str, *, immediate
     return transaction.run("plain_publish", topic=rig.broker.outgoing, key=label, label=label, immediate=immediate)
 
 
-@scenario("immediate-publishes")
+@scenario("publishing-at-once-inside-a-transaction")
 def only_an_immediate_publish_survives_a_rollback(rig: Rig) -> None:
     """A library may refuse the unmarked call, or let it join the transaction."""
     rig.broker.allow_attempts(1)
@@ -35,7 +35,7 @@ def only_an_immediate_publish_survives_a_rollback(rig: Rig) -> None:
     rig.expect_handled(*joined, dead=(*refused, "handler"))
 
 
-@scenario("failed-publishes")
+@scenario("catching-the-error-of-a-publish")
 def nothing_commits_after_a_failed_publish(rig: Rig) -> None:
     def ignore_failure(transaction: Transaction) -> None:
         transaction.write()
@@ -56,7 +56,7 @@ def nothing_commits_after_a_failed_publish(rig: Rig) -> None:
     rig.expect_agreement()
 
 
-@scenario("returned-verdicts")
+@scenario("returning-a-verdict-or-unfinished-work-from-a-handler")
 def a_returned_rejection_commits_nothing(rig: Rig) -> None:
     rig.start()
     handler = rig.deliver("rejected")

@@ -16,7 +16,7 @@ from tests.conformance.rig import Rig, expect, scenario
 POOL_SIZE = 4
 
 
-@scenario("broker-outages")
+@scenario("circuit-breaker-for-broker-outages")
 def an_outage_leaves_the_pool_free_for_reads(rig: Rig) -> None:
     rig.start(topic="", circuit_breaker=True, pool_size=POOL_SIZE, timeout_ms=TIMEOUT_MS)
     expect_committed(rig.transfer("before"))
@@ -42,7 +42,7 @@ def an_outage_leaves_the_pool_free_for_reads(rig: Rig) -> None:
     rig.expect_agreement(*senders)
 
 
-@scenario("broker-outages")
+@scenario("circuit-breaker-for-broker-outages")
 def an_election_fails_no_call(rig: Rig) -> None:
     with secured(rig) as account:
         rig.start(topic="", circuit_breaker=True, **account.settings())
@@ -57,7 +57,7 @@ def an_election_fails_no_call(rig: Rig) -> None:
         rig.expect_agreement()
 
 
-@scenario("starting-without-the-broker")
+@scenario("starting-while-the-broker-is-down")
 def a_service_starts_during_an_outage_and_catches_up(rig: Rig) -> None:
     broker = rig.broker
     declared = f"{broker.group}-declared"
@@ -76,7 +76,7 @@ def a_service_starts_during_an_outage_and_catches_up(rig: Rig) -> None:
     rig.expect_agreement()
 
 
-@scenario("starting-without-the-broker")
+@scenario("starting-while-the-broker-is-down")
 def a_service_in_relay_mode_starts_and_publishes_during_an_outage(rig: Rig) -> None:
     rig.broker_link.refuse()
     rig.start(fail_fast=False, mode="relay", topic="", topics=[rig.broker.outgoing], timeout_ms=TIMEOUT_MS)
@@ -87,7 +87,7 @@ def a_service_in_relay_mode_starts_and_publishes_during_an_outage(rig: Rig) -> N
         rig.expect_agreement()
 
 
-@scenario("health")
+@scenario("health-checks-liveness-and-readiness-probes")
 def health_names_the_cause_of_an_outage_and_stays_live(rig: Rig) -> None:
     rig.start(lease_ms=LEASE_MS, timeout_ms=5_000)
     wait_ready(rig)
@@ -105,7 +105,7 @@ def health_names_the_cause_of_an_outage_and_stays_live(rig: Rig) -> None:
     wait_ready(rig)
 
 
-@scenario("health")
+@scenario("health-checks-liveness-and-readiness-probes")
 def health_reports_the_oldest_running_handler(rig: Rig) -> None:
     broker = rig.broker
     rig.start(other_topic=broker.outgoing)

@@ -41,20 +41,20 @@ def expect_no_delivery(rig: Rig, *causes: str) -> None:
     rig.expect_handled()
 
 
-@scenario("partitioned-tables")
+@scenario("partitioning-the-inbox")
 def an_inbox_that_is_partitioned_by_time_applies_nothing(rig: Rig) -> None:
     bound = "VALUES LESS THAN MAXVALUE" if rig.database.dialect.kind == "mysql" else "DEFAULT"
     partition_inbox(rig, "RANGE (created_ms)", f"{KEY}, created_ms", bound)
     expect_no_delivery(rig, "primary key", "on conflict")
 
 
-@scenario("partitioned-tables", database="mariadb")
+@scenario("partitioning-the-inbox", database="mariadb")
 def a_missing_partition_is_no_duplicate(rig: Rig) -> None:
     partition_inbox(rig, "LIST COLUMNS (consumer_group)", KEY, "VALUES IN ('another group')")
     expect_no_delivery(rig, "partition")
 
 
-@scenario("partitioned-tables", is_slow=True)
+@scenario("partitioning-the-inbox", is_slow=True)
 def an_inbox_that_is_partitioned_by_its_key_skips_duplicates(rig: Rig) -> None:
     if rig.database.dialect.kind == "mysql":
         partition_inbox(rig, "KEY (message_id)", KEY, "", "")

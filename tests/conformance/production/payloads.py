@@ -47,7 +47,7 @@ def received(rig: Rig, label: str, body: str | bytes, **options: object) -> dict
     return handler.event
 
 
-@scenario("payloads")
+@scenario("serialization-json-between-languages")
 def text_stays_text(rig: Rig) -> None:
     rig.start(payload="text")
     for text in TEXTS:
@@ -56,7 +56,7 @@ def text_stays_text(rig: Rig) -> None:
         expect("the text without a content type", received(rig, "untyped", text.encode())["text"], text)
 
 
-@scenario("payloads")
+@scenario("serialization-json-between-languages")
 def ids_decimals_and_times_stay_exact(rig: Rig) -> None:
     rig.start(payload="values")
     sent = json.loads(sent_body(rig, values=VALUES), parse_float=Decimal)

@@ -37,7 +37,7 @@ def stop_under_load(rig: Rig) -> None:
     rig.wait_stopped(lambda handler: handler.send("return"))
 
 
-@scenario("fair-turns")
+@scenario("fairness-and-starvation")
 def quiet_keys_are_served_while_busy_keys_have_a_backlog(rig: Rig) -> None:
     """Each key's messages are in a row. Interleaved ones would rightly come in their order, if the consumer is slow."""
     quiet = [f"customer-{number}" for number in range(4)]
@@ -48,7 +48,7 @@ def quiet_keys_are_served_while_busy_keys_have_a_backlog(rig: Rig) -> None:
     stop_under_load(rig)
 
 
-@scenario("fair-turns")
+@scenario("fairness-and-starvation")
 def new_messages_are_served_while_others_keep_coming_back(rig: Rig) -> None:
     """A round of the repeated messages takes longer than their delays, so some of them are always due."""
     broker = rig.broker
@@ -64,7 +64,7 @@ def new_messages_are_served_while_others_keep_coming_back(rig: Rig) -> None:
     stop_under_load(rig)
 
 
-@scenario("fair-turns")
+@scenario("fairness-and-starvation")
 def repeated_messages_are_served_while_new_ones_have_a_backlog(rig: Rig) -> None:
     broker = rig.broker
     rig.start(has_database=False, workers=2)
@@ -77,7 +77,7 @@ def repeated_messages_are_served_while_new_ones_have_a_backlog(rig: Rig) -> None
     stop_under_load(rig)
 
 
-@scenario("postponing")
+@scenario("snooze-postponing-a-message-without-using-an-attempt")
 def a_consumer_holds_few_messages_while_it_postpones_many(rig: Rig) -> None:
     """Each delay needs a call of its own, and the workers are faster than those calls."""
     broker = rig.broker

@@ -36,7 +36,7 @@ def expect_rejections(rig: Rig, cause: str, mend: Callable[[], object]) -> None:
     rig.wait_for("a commit", lambda: rig.transfer("after").outcome() == "committed")
 
 
-@scenario("rejected-credentials", is_slow=True)
+@scenario("expired-or-revoked-credentials", is_slow=True)
 def an_expired_key_a_deleted_key_and_a_revoked_grant_are_named(rig: Rig) -> None:
     with secured(rig) as account:
         admin = rig.broker.admin
@@ -50,7 +50,7 @@ def an_expired_key_a_deleted_key_and_a_revoked_grant_are_named(rig: Rig) -> None
         expect_rejections(rig, DENIED, mend=lambda: admin.add_grants(user, account.grants))
 
 
-@scenario("rejected-credentials", is_slow=True)
+@scenario("expired-or-revoked-credentials", is_slow=True)
 def an_expired_jwt_is_named(rig: Rig) -> None:
     issuer = Issuer()
     keys = rig.program.log.with_suffix(".pem")
@@ -65,7 +65,7 @@ def an_expired_jwt_is_named(rig: Rig) -> None:
         expect_rejections(rig, EXPIRED, mend=lambda: account.write_token(issuer.token()))
 
 
-@scenario("rejected-credentials", is_slow=True)
+@scenario("expired-or-revoked-credentials", is_slow=True)
 def an_expired_certificate_is_named(rig: Rig) -> None:
     """A node refuses the handshake, and TLS may give the client no reason."""
     with secured(rig) as account:

@@ -21,7 +21,7 @@ def names_old_group(rig: Rig, texts: list[str]) -> bool:
     return any(rig.broker.group in text.replace(rig.broker.incoming, "") for text in texts)
 
 
-@scenario("renamed-services")
+@scenario("renaming-a-service-or-a-consumer-group")
 def a_renamed_service_is_refused_until_it_names_its_old_group(rig: Rig) -> None:
     broker = rig.broker
     name = run_under_old_name(rig)
@@ -40,7 +40,7 @@ def a_renamed_service_is_refused_until_it_names_its_old_group(rig: Rig) -> None:
     rig.expect_handled("before", "after")
 
 
-@scenario("renamed-services")
+@scenario("renaming-a-service-or-a-consumer-group")
 def a_service_that_is_renamed_during_an_outage_applies_nothing_again(rig: Rig) -> None:
     name = run_under_old_name(rig)
     rig.broker_link.refuse()
@@ -61,7 +61,7 @@ def a_service_that_is_renamed_during_an_outage_applies_nothing_again(rig: Rig) -
     rig.expect_handled("before")
 
 
-@scenario("renamed-services")
+@scenario("renaming-a-service-or-a-consumer-group")
 def a_second_service_starts_if_it_names_its_group_or_has_run_before(rig: Rig) -> None:
     name = run_under_old_name(rig)
     rig.start(service=name, group=name)
@@ -78,7 +78,7 @@ def a_second_service_starts_if_it_names_its_group_or_has_run_before(rig: Rig) ->
     expect("the logged errors", logged_texts(rig, level="error"), [])
 
 
-@scenario("renamed-services", database="postgresql")
+@scenario("renaming-a-service-or-a-consumer-group", database="postgresql")
 def a_new_handler_reads_few_rows_of_a_large_inbox(rig: Rig) -> str:
     database = rig.database
     database.run(

@@ -67,7 +67,7 @@ class Run:
         expect("the later messages' attempts", {call.attempt for call in self.calls if call.label in self.later}, {1})
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def fencing_tokens_grow_within_a_run_and_other_keys_pass_it(rig: Rig) -> None:
     run = Run(rig, workers=2)
     for number in range(3):
@@ -79,7 +79,7 @@ def fencing_tokens_grow_within_a_run_and_other_keys_pass_it(rig: Rig) -> None:
     assert all(first < second for first, second in itertools.pairwise(tokens)), f"the tokens are {tokens}"
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def a_failure_in_a_run_uses_only_its_own_attempt(rig: Rig) -> None:
     run = Run(rig)
     run.middle.write()
@@ -88,7 +88,7 @@ def a_failure_in_a_run_uses_only_its_own_attempt(rig: Rig) -> None:
     run.finish()
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def a_failed_last_attempt_in_a_run_makes_one_dead_letter(rig: Rig) -> None:
     rig.broker.allow_attempts(1)
     run = Run(rig)
@@ -96,7 +96,7 @@ def a_failed_last_attempt_in_a_run_makes_one_dead_letter(rig: Rig) -> None:
     run.finish(is_middle_dead=True)
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def runs_shrink_while_every_message_fails(rig: Rig) -> None:
     rig.broker.allow_attempts(1)
     run = Run(rig)
@@ -112,7 +112,7 @@ def runs_shrink_while_every_message_fails(rig: Rig) -> None:
     assert sum(count <= 2 for count in leased) > 6, f"the runs had {leased} messages"
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def a_run_that_outlasts_its_first_lease_obeys_the_groups_pause(rig: Rig) -> None:
     broker = rig.broker
     run = Run(rig, lease_ms=SHORT_LEASE_MS)
@@ -124,7 +124,7 @@ def a_run_that_outlasts_its_first_lease_obeys_the_groups_pause(rig: Rig) -> None
     run.finish()
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def a_rejection_in_a_run_makes_one_dead_letter(rig: Rig) -> None:
     run = Run(rig)
     run.middle.write()
@@ -132,7 +132,7 @@ def a_rejection_in_a_run_makes_one_dead_letter(rig: Rig) -> None:
     run.finish(is_middle_dead=True)
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def a_postponed_message_holds_up_the_rest_of_its_run(rig: Rig) -> None:
     run = Run(rig)
     run.middle.send("postpone", delay_ms=100)
@@ -140,7 +140,7 @@ def a_postponed_message_holds_up_the_rest_of_its_run(rig: Rig) -> None:
     run.finish()
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def a_kill_in_a_run_repeats_no_effect(rig: Rig) -> None:
     run = Run(rig, lease_ms=SHORT_LEASE_MS)
     run.middle.write()
@@ -149,7 +149,7 @@ def a_kill_in_a_run_repeats_no_effect(rig: Rig) -> None:
     run.finish()
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def a_consumer_that_was_paused_in_a_run_keeps_the_order(rig: Rig) -> None:
     """It wakes with the remains of the old lease, and gets the same messages under a new one."""
     run = Run(rig, lease_ms=SHORT_LEASE_MS)
@@ -160,7 +160,7 @@ def a_consumer_that_was_paused_in_a_run_keeps_the_order(rig: Rig) -> None:
     run.finish()
 
 
-@scenario("busy-keys")
+@scenario("hot-keys")
 def a_shutdown_in_a_run_gives_the_rest_back(rig: Rig) -> None:
     run = Run(rig)
     rig.program.send("stop")
@@ -170,7 +170,7 @@ def a_shutdown_in_a_run_gives_the_rest_back(rig: Rig) -> None:
     run.finish()
 
 
-@scenario("runs-without-an-inbox")
+@scenario("hot-keys-without-an-inbox-or-in-batches")
 def a_handler_without_an_inbox_gets_no_runs_by_default(rig: Rig) -> None:
     labels = [f"event-{number}" for number in range(20)]
     rig.broker.send_together(labels, KEY)
@@ -181,7 +181,7 @@ def a_handler_without_an_inbox_gets_no_runs_by_default(rig: Rig) -> None:
         handler.send("return")
 
 
-@scenario("runs-without-an-inbox")
+@scenario("hot-keys-without-an-inbox-or-in-batches")
 def a_handler_without_an_inbox_may_ask_for_runs(rig: Rig) -> None:
     run = Run(rig, has_database=False, key_runs=True)
     run.middle.send("throw")

@@ -23,7 +23,7 @@ def stop_in_time(rig: Rig) -> None:
     program.kill()
 
 
-@scenario("stopping-in-time")
+@scenario("graceful-shutdown")
 def a_stop_ends_while_new_connections_to_the_database_hang(rig: Rig) -> None:
     link = rig.database_link
     start(rig)
@@ -38,7 +38,7 @@ def a_stop_ends_while_new_connections_to_the_database_hang(rig: Rig) -> None:
     stop_in_time(rig)
 
 
-@scenario("stopping-in-time")
+@scenario("graceful-shutdown")
 def a_stop_ends_while_statements_hang(rig: Rig) -> None:
     link = rig.database_link
     start(rig)
@@ -53,7 +53,7 @@ def a_stop_ends_while_statements_hang(rig: Rig) -> None:
     stop_in_time(rig)
 
 
-@scenario("stopping-in-time")
+@scenario("graceful-shutdown")
 def a_stop_ends_while_the_broker_is_silent(rig: Rig) -> None:
     start(rig)
     finishing = rig.deliver("finishing")

@@ -43,7 +43,7 @@ def follow_requests(rig: Rig) -> dict[str, str]:
     return ids
 
 
-@scenario("traces")
+@scenario("distributed-tracing")
 def one_trace_runs_from_the_request_through_the_handler_and_polling_makes_none(rig: Rig) -> None:
     rig.start(tracing=True)
     wait_ready(rig)
@@ -59,14 +59,14 @@ def one_trace_runs_from_the_request_through_the_handler_and_polling_makes_none(r
     expect("the traces with spans", {each["trace_id"] for each in spans}, set(ids.values()))
 
 
-@scenario("traces")
+@scenario("distributed-tracing")
 def a_trace_passes_the_relay(rig: Rig) -> None:
     with relay(rig):
         rig.start(tracing=True, mode="relay")
         follow_requests(rig)
 
 
-@scenario("traces")
+@scenario("distributed-tracing")
 def a_failure_is_logged_inside_its_span(rig: Rig) -> None:
     trace = Trace()
     rig.broker.allow_attempts(2)
