@@ -95,6 +95,11 @@ class Routes:
         return self._path.addresses
 
     @property
+    def epoch(self) -> int:
+        """When the cluster was last restored or recovered, in Unix milliseconds; 0 if it never was."""
+        return self._leaders.epoch
+
+    @property
     def is_single(self) -> bool:
         """Whether the client depends on the only node of its cluster to learn of further ones."""
         return self._path.node_count == 1 and self._path.mode is not Mode.FORCED

@@ -1,4 +1,4 @@
-"""`tallymq saga`: lists, shows, retries and counts the sagas in a starter's database."""
+"""`tallymq saga`: lists, shows, retries, ends and counts the sagas in a starter's database."""
 
 from __future__ import annotations
 
@@ -6,25 +6,31 @@ import asyncio
 import contextlib
 import signal
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from tallymq._base.formats import time_text
 from tallymq._base.process_one import exit_on_sigterm
-from tallymq.cli.command import Group, Run, pass_run
+from tallymq.cli.command import Group, Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.database_url import URL_VARIABLE, given_url, url_argument
 from tallymq.cli.exits import Exit
-from tallymq.cli.failure import Failure, usage_errors
+from tallymq.cli.failure import Failure, after_change, failure_of_error, usage_errors
 from tallymq.cli.listening import listening
 from tallymq.cli.printer import Column
+from tallymq.cli.progress import tracking
+from tallymq.exceptions import TallyError
 
 if TYPE_CHECKING:
+    from tallymq._base.records import Outgoing
     from tallymq._relay.database import Database
+    from tallymq.client import Tally
+    from tallymq.sagas.ending import Refusal
     from tallymq.sagas.store import StoredSaga
 
-STATES = ("stuck", "compensating", "confirming", "running", "failed", "done")
+STATES = ("stuck", "compensating", "confirming", "running", "closed", "failed", "done")
 """In the order of a listing: what needs attention comes first."""
 _COLUMNS = (
     Column("ID", "id"),
@@ -37,13 +43,15 @@ _COLUMNS = (
 )
 _LINES = tuple(Column(each.title.capitalize(), each.key) for each in _COLUMNS)
 _EVENTS = (Column("TIME", "time"), Column("TOPIC", "topic"), Column("EVENT", "event"), Column("DETAIL", "detail"))
+_STEPS = (Column("STEP", "topic"), Column("GROUP", "group"), Column("EFFECT", "effect"))
+_ABORT_PLAN = (*_STEPS, Column("WILL BE UNDONE BY", "compensation"))
 
 name_option = click.option("--name", default="", help="Only sagas of this name.")
 group_option = click.option("--group", default="", help="Only sagas of this producer group.")
 
 saga = Group(
     name="saga",
-    help="Inspect and retry sagas, in the database of the application that started them.\n\n"
+    help="Inspect, retry and end sagas, in the database of the application that started them.\n\n"
     f"The URL may be in {URL_VARIABLE}, which keeps its password out of the process list.",
 )
 
@@ -104,21 +112,134 @@ def retry(run: Run, words: Sequence[str], stuck: bool, name: str, group: str) ->
 
     The request is a message to the saga's reply topic. The application acts on it as soon as it runs.
     """
-    from tallymq._runtime import flows
-    from tallymq.sagas.progress import UNFINISHED
-    from tallymq.sagas.protocol import reply_topic
-
     if not stuck and (not words or (len(words) == 1 and "://" in words[0])):
         raise click.UsageError("Give a saga's ID, or --stuck.")
-    count = 0
     with opened(words if stuck else words[1:]) as database, run.client() as client:
-        for each in _stuck(database, group, name) if stuck else [_find(database, words[0], group, name)]:
-            if each.progress.state not in UNFINISHED:
-                raise Failure(Exit.REFUSED, f"The saga has ended as {each.progress.state}.", definite=True)
-            request = each.progress.retry().to(reply_topic(each.group, each.name), {})
-            client._drive(flows.publish(request, client.settings.timeout_s))
-            count += 1
-    run.printer.one({"retried": count}, (Column("Retried", "retried"),))
+        found = _stuck(database, group, name) if stuck else [_find(database, words[0], group, name)]
+        requests = [_retry_request(each) for each in found]
+        with tracking(run.printer, "Retrying", requests) as tracked:
+            for each in tracked:
+                _publish(client, each)
+    run.printer.one({"retried": len(requests)}, (Column("Retried", "retried"),))
+
+
+@saga.command(examples=("tallymq saga abort order-17 --dry-run", "tallymq saga abort order-17 --yes"))
+@click.argument("saga_id", metavar="ID")
+@url_argument
+@name_option
+@group_option
+@dry_run_option
+@yes_option
+@pass_run
+def abort(run: Run, saga_id: str, urls: Sequence[str], name: str, group: str, dry_run: bool, yes: bool) -> None:
+    """Compensate every step that may have been done, and then run on_failed. It is safe to repeat.
+
+    It shows the plan first. It is refused once confirmations have begun, and if the latest step has no compensation.
+    The application sends the compensations as soon as it runs.
+    """
+    from tallymq.sagas import ending
+
+    with opened(urls) as database:
+        while True:
+            found = _find(database, saga_id, group, name)
+            steps = _show_plan(run, found, ending.abort_refusal(found.progress), _ABORT_PLAN)
+            if dry_run or found.progress.has_ended:
+                break
+            confirm("Send these compensations, last step first, and then run on_failed?", yes=yes)
+            with run.client() as client:
+                if aborted := database.ask(partial(ending.abort, shown=found.progress)):
+                    found = replace(found, progress=aborted)
+                    _start_compensations(run, client, found)
+                    break
+            run.printer.say("The saga has moved on meanwhile.")
+    _print_ending(run, found, steps, dry_run=dry_run)
+
+
+def _start_compensations(run: Run, client: Tally, found: StoredSaga) -> None:
+    """Wake the starter, unless it is compensating already."""
+    if found.progress.stuck_reason:
+        with after_change("The abort is stored, and a repeat of this command tells the application."):
+            _publish(client, _retry_request(found))
+    run.printer.say("The saga ends as failed once the application has compensated it. `tallymq saga show` follows it.")
+
+
+@saga.command(examples=("tallymq saga close order-17 --reason 'refunded by hand, ticket 4711'",))
+@click.argument("saga_id", metavar="ID")
+@url_argument
+@click.option("--reason", required=True, help="Why it is closed, for `saga show`. Up to 500 characters.")
+@name_option
+@group_option
+@dry_run_option
+@yes_option
+@pass_run
+def close(
+    run: Run, saga_id: str, urls: Sequence[str], reason: str, name: str, group: str, dry_run: bool, yes: bool
+) -> None:
+    """End a saga as it is, with no further command and no callback. It is safe to repeat, and keeps the first reason.
+
+    Use it for a saga that can never be compensated, and settle its steps by hand. Its last command may still run.
+    """
+    from tallymq.sagas import ending
+    from tallymq.sagas.protocol import REASON_LENGTH_MAX
+
+    if not reason.strip() or not reason.isprintable() or len(reason) > REASON_LENGTH_MAX:
+        raise click.UsageError(f"--reason is one line of 1 to {REASON_LENGTH_MAX} characters.")
+    with opened(urls) as database:
+        while True:
+            found = _find(database, saga_id, group, name)
+            steps = _show_plan(run, found, ending.close_refusal(found.progress), _STEPS)
+            if dry_run or found.progress.has_ended:
+                break
+            if found.progress.topic:
+                run.printer.say(f"Its command on {found.progress.topic} is not withdrawn, and may still run.")
+            confirm("Close the saga for good, leave its steps as they are, and run no callback?", yes=yes)
+            if closed := database.ask(partial(ending.close, shown=found.progress, reason=reason)):
+                found = replace(found, progress=closed)
+                break
+            run.printer.say("The saga has moved on meanwhile.")
+    _print_ending(run, found, [step | {"compensation": None} for step in steps], dry_run=dry_run)
+
+
+def _show_plan(run: Run, found: StoredSaga, refusal: Refusal | None, columns: Sequence[Column]) -> list[dict[str, Any]]:
+    """Print and return the steps of the plan, which is empty if the saga has ended. Raises the refusal."""
+    from tallymq.sagas import ending
+
+    if refusal is not None:
+        raise Failure(Exit.REFUSED, refusal.message, hint=refusal.hint, definite=True)
+    if found.progress.has_ended:
+        run.printer.say(f"The saga has ended as {found.progress.state} already.")
+        return []
+    steps = [each._asdict() for each in ending.plan(found.progress)]
+    if not run.printer.for_programs:
+        run.printer.table(steps, columns)
+        run.printer.flush()
+    return steps
+
+
+def _print_ending(run: Run, found: StoredSaga, steps: Sequence[dict[str, Any]], *, dry_run: bool) -> None:
+    if run.printer.for_programs:
+        run.printer.one(_item(found) | {"plan": steps, "dry_run": dry_run}, ())
+    elif dry_run:
+        run.printer.say("Nothing was changed.")
+    elif found.progress.has_ended:
+        run.printer.lines(_item(found), _LINES)
+
+
+def _retry_request(found: StoredSaga) -> Outgoing:
+    from tallymq.sagas.protocol import reply_topic
+
+    if found.progress.has_ended:
+        raise Failure(Exit.REFUSED, f"The saga has ended as {found.progress.state}.", definite=True)
+    return found.progress.retry().to(reply_topic(found.group, found.name), {})
+
+
+def _publish(client: Tally, request: Outgoing) -> None:
+    from tallymq._runtime import flows
+
+    try:
+        client._drive(flows.publish(request, client.settings.timeout_s))
+    except TallyError as error:
+        raise failure_of_error(error) from None
 
 
 @saga.command(name="forget-callback", examples=("tallymq saga forget-callback on_done --group bank-a --name transfer",))

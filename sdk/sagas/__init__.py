@@ -10,6 +10,8 @@ They are built on transactional messages, the inbox and delays, and the broker k
     replies       runs the consumer of the replies in the processes that have the callbacks
     callbacks     the rows by which processes know of each other's callbacks
     timers        finds a reply that its timer has overtaken
+    sweep         drives on the sagas whose messages the broker has lost
+    ending        an operator's abort and close
     store         its rows in `tallymq_saga`
     metrics       counts them for Prometheus
     participant   the participant's side: wraps the handler of a command, and replies

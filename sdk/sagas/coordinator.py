@@ -31,10 +31,11 @@ from tallymq.proto import messaging_pb2
 from tallymq.sagas import store
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.client import Client, lock_rows, run_sql
-from tallymq.sagas.progress import FAILED, SKIPPED, STEPS_MAX, Progress, Step, wait_ms
+from tallymq.sagas.progress import CLOSED, FAILED, SKIPPED, STEPS_MAX, WAITS_FOR_CALLBACK, Progress, Step, wait_ms
 from tallymq.sagas.protocol import PREFIX, Command, Outcome, Reply, reply_of, reply_topic, saga_key, trace_of
 from tallymq.sagas.replies import Replies
 from tallymq.sagas.store import StoredSaga
+from tallymq.sagas.sweep import Sweep, Timing
 from tallymq.sagas.timers import Scans, earlier_reply
 from tallymq.types import Body, Duration, Message, MessageOptions, Reject
 
@@ -48,7 +49,6 @@ HEADERS_MAX, HEADER_BYTES_MAX = 100, 8 * 1024
 """The rest of a message's limits is left to the saga's own headers, which include the results."""
 HAND_OVER_MS_MIN, HAND_OVER_MS_MAX = 250, 60_000
 """The bounds of the pause before a saga is offered again to a process that has its callback."""
-_WAITS = "it waits for a process that has on_"
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _ID = re.compile(r"[!-~]{1,255}")
 
@@ -61,8 +61,8 @@ class SagaResult:
         name: The saga's name.
         id: The id that it was started with.
         results: What the actions that were done have returned, in the order of their steps.
-        failed_step: The topic of the step that failed; empty if none did.
-        reason: Why it failed: the text of `Decline`, the last attempt's error, or "timed out".
+        failed_step: The topic of the step that failed or was aborted; empty if none did.
+        reason: Why it failed: the text of `Decline`, the last attempt's error, "timed out" or "aborted".
         message: The body, key and headers that it was started with.
 
     Example:
@@ -180,14 +180,14 @@ class Coordinator:
         """Return the timer and the outstanding command, and record that they are sent."""
         progress, record = saga.progress, saga.message()
         step, topic, phase = progress.send(now_ms), progress.topic, progress.phase
-        wait = self._stuck_after_ms if progress.timeout is None else wait_ms("timeout", progress.timeout)
-        timer = Reply(step, phase, Outcome.DEADLINE, progress.sequence).to(self.reply_topic, _unsampled(record))
+        timer = progress.timer().to(self.reply_topic, _unsampled(record))
         group = progress.steps[progress.position].group
         command = Command(self.name, saga.id, step, phase, group, topic, self.reply_topic, progress.results)
         for name, value in command.headers().items():
             record.headers.add(name=name, value=value.encode())
         record.born_time_ms = sql.now_ms()
-        return replace(timer, delivery_time_ms=now_ms + wait), Outgoing(topic, record.key, record.SerializeToString())
+        timer = replace(timer, delivery_time_ms=progress.due_ms(self._stuck_after_ms))
+        return timer, Outgoing(topic, record.key, record.SerializeToString())
 
     def advance(self, message: Message, db: object, call: Callable[..., object]) -> Flow[None]:
         """Apply a reply. `call(callback, result, db)` runs a callback. Raises Reject."""
@@ -204,6 +204,9 @@ class Coordinator:
                 "The reply's saga is not in this database. It was pruned or lost, or this is a copy in the original's "
                 "group: then stop the copy and redrive."
             )
+        elif saga.progress.state == CLOSED:
+            yield from _report_late_answer(saga, reply, db, now_ms)
+            return
         elif not saga.progress.expects(reply):
             yield from _report_contradiction(saga, reply, message, db, now_ms)
             return
@@ -257,7 +260,7 @@ class Coordinator:
 
     def _apply(self, progress: Progress, reply: Reply, message: Message, now_ms: int) -> Flow[None]:
         """Apply an expected reply, or in place of a timer the reply that it has overtaken."""
-        if progress.step is None and progress.stuck_reason.startswith(_WAITS):
+        if progress.step is None and progress.stuck_reason.startswith(WAITS_FOR_CALLBACK):
             # A hand-over repeats, and would fill the timeline.
             progress.stuck_reason = ""
             return
@@ -271,6 +274,10 @@ class Coordinator:
                 if isinstance(message, Failed):
                     return
                 raise
+            is_lost = progress.timeout is None and progress.sent_ms < self._replies.sweep.restored_ms
+            if reply.outcome is Outcome.DEADLINE and is_lost:
+                # The timer was in the backup, but the reply may not have been. The sweep skips a saga that changes now.
+                reply = progress.retry()
         progress.apply(reply, now_ms)
 
     def _end_without_callback(self, progress: Progress, db: object, now_ms: int) -> Flow[None]:
@@ -290,7 +297,7 @@ class Coordinator:
 
     def _hand_over(self, progress: Progress, db: object, now_ms: int) -> None:
         """Keep the saga stuck, and retry it after a pause, when another process may get the message."""
-        progress.stuck_reason = _WAITS + progress.state
+        progress.stuck_reason = WAITS_FOR_CALLBACK + progress.state
         if progress.events[-1].detail != progress.stuck_reason:
             progress.stick(now_ms, progress.stuck_reason)
         progress.sequence += 1
@@ -308,7 +315,12 @@ class Coordinator:
         left_behind = LeftBehind(
             background_sql, lambda _dialect: store.of_other_groups(self.group, self.name), self._describe_left_behind
         )
-        self._replies = Replies(engine, background_sql, make, self.reply_topic, self._rows, self.callbacks, left_behind)
+        timeouts_ms = [wait_ms("timeout", each.timeout) for each in self._steps if each.timeout is not None]
+        timing = Timing(self._stuck_after_ms, min([self._stuck_after_ms, *timeouts_ms]), self._now_ms)
+        sweep = Sweep(engine, background_sql, self.group, self.name, timing)
+        self._replies = Replies(
+            engine, background_sql, make, self.reply_topic, self._rows, self.callbacks, left_behind, sweep
+        )
         return self._replies
 
     def _describe_left_behind(self, group: str) -> str:
@@ -359,6 +371,14 @@ def _report_contradiction(saga: StoredSaga, reply: Reply, message: Message, db: 
     log.error("In the saga %s %s, %s. Correct its books by hand", saga.name, saga.id, contradiction)
     saga.progress.note(now_ms, "contradiction", contradiction)
     yield from run_sql(db, lambda _dialect: store.update(saga.progress, now_ms))
+
+
+def _report_late_answer(saga: StoredSaga, reply: Reply, db: object, now_ms: int) -> Flow[None]:
+    """Tell the operator, who may have settled a closed saga by hand, that its last command has run after all."""
+    if saga.progress.note_late_answer(reply, now_ms):
+        text = "Saga %s %s was closed, but its last command is now answered as %s. Check its books"
+        log.error(text, saga.name, saga.id, reply.outcome)
+        yield from run_sql(db, lambda _dialect: store.update(saga.progress, now_ms))
 
 
 def _unsampled(record: messaging_pb2.Record) -> dict[str, str | bytes]:

@@ -19,10 +19,20 @@ STEPS_MAX = 16
 EVENTS_MAX = 200
 WAIT_MS_MAX = 365 * 86_400_000
 STUCK, DONE, FAILED = "stuck", "done", "failed"
+CLOSED = "closed"
+"""The state, and the event, of a saga that an operator has ended without its compensations."""
+ABORTED = "aborted"
+"""The event of an abort, and the reason that on_failed gets."""
+WAITS_FOR_CALLBACK = "it waits for a process that has on_"
+_WAITS_FOR_STARTER = "it was aborted, and waits for its starter"
+_UNANSWERED = " has not answered"
+_SENT = " sent"
 SKIPPED = "callback skipped"
 """The event that asks a process with the callback to run it."""
 _RUNNING = {Phase.ACTION: "running", Phase.COMPENSATION: "compensating", Phase.CONFIRMATION: "confirming"}
-UNFINISHED = (*_RUNNING.values(), STUCK)
+MOVING = tuple(_RUNNING.values())
+"""The states in which a saga has a timer."""
+UNFINISHED = (*MOVING, STUCK)
 _SUCCESSES = {
     Phase.ACTION: {Outcome.DONE, Outcome.CONFIRMED},
     Phase.COMPENSATION: {Outcome.COMPENSATED, Outcome.DECLINED},
@@ -131,12 +141,34 @@ class Progress:
 
     @property
     def state(self) -> str:
-        """One of UNFINISHED, or DONE or FAILED."""
+        """One of UNFINISHED, or DONE, FAILED or CLOSED."""
         if self.stuck_reason:
             return STUCK
         if self.step is not None:
             return _RUNNING[self.phase]
-        return FAILED if self.phase is Phase.COMPENSATION else DONE
+        if self.phase is not Phase.COMPENSATION:
+            return DONE
+        return CLOSED if any(each.event == CLOSED for each in self.events) else FAILED
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether it is in a final state."""
+        return self.state not in UNFINISHED
+
+    @property
+    def waits_for_message(self) -> bool:
+        """Whether an unfinished saga goes on by itself, unless the broker has lost a message."""
+        reason = self.stuck_reason
+        return not reason or reason.endswith(_UNANSWERED) or reason.startswith((WAITS_FOR_CALLBACK, _WAITS_FOR_STARTER))
+
+    @property
+    def sent_ms(self) -> int:
+        """When the latest command was sent."""
+        return next((each for each in reversed(self.events) if each.event.endswith(_SENT)), self.events[0]).time_ms
+
+    def due_ms(self, stuck_after_ms: int) -> int:
+        """Return when the timer of the outstanding command fires."""
+        return self.sent_ms + (stuck_after_ms if self.timeout is None else wait_ms("timeout", self.timeout))
 
     def send(self, now_ms: int) -> str:
         """Record that the outstanding command is sent. Return the id of its step."""
@@ -144,8 +176,12 @@ class Progress:
             started_ms = self.events[0].time_ms if self.events else now_ms
             self.step_ids.append(step_id(started_ms, self.key, self.position))
         self.sequence += 1
-        self.note(now_ms, f"{self.phase} sent")
+        self.note(now_ms, f"{self.phase}{_SENT}")
         return self.step_ids[self.position]
+
+    def timer(self) -> Reply:
+        """Return the timer of the outstanding command."""
+        return Reply(self.step_ids[self.position], self.phase, Outcome.DEADLINE, self.sequence)
 
     def retry(self) -> Reply:
         """Return the message that repeats what is outstanding."""
@@ -205,7 +241,7 @@ class Progress:
             reason = "timed out"
             self.note(now_ms, reason)
         else:
-            self.stick(now_ms, f"group {step.group} has not answered")
+            self.stick(now_ms, f"group {step.group}{_UNANSWERED}")
             return
         may_have_run = reply.outcome in {Outcome.FAILED, Outcome.DEADLINE}
         if self.phase is not Phase.ACTION or (may_have_run and step.compensate is None):
@@ -219,6 +255,36 @@ class Progress:
         self.phase, self.position = phase, position
         while self.step is not None and not self.topic:
             self.position += -1 if phase is Phase.COMPENSATION else 1
+
+    def abort(self, now_ms: int) -> None:
+        """Give up the actions, as if the latest one had timed out. The saga is stuck until its starter gets `retry`."""
+        latest = len(self.step_ids) - 1
+        self.note(now_ms, ABORTED)
+        self.reason = ABORTED
+        self.failed_step = self.steps[latest].topic
+        self._move(Phase.COMPENSATION, latest)
+        self.stuck_reason = _WAITS_FOR_STARTER
+
+    def close(self, now_ms: int, reason: str) -> None:
+        """End the saga as it is. To 0.10.0 it looks failed, and so that release runs nothing for it either."""
+        self.note(now_ms, CLOSED, reason)
+        self.reason = reason
+        self.stuck_reason = ""
+        self._move(Phase.COMPENSATION, -1)
+
+    def note_late_answer(self, reply: Reply, now_ms: int) -> bool:
+        """Record the answer to the command that was outstanding at the close. Return whether the reply is a new one."""
+        if reply.outcome in {Outcome.DEADLINE, Outcome.RETRY} or reply.step not in self.step_ids:
+            return False
+        topic = self.steps[self.step_ids.index(reply.step)].topic_of(reply.phase)
+        closing = next(each for each in self.events if each.event == CLOSED)
+        late = Event(now_ms, closing.topic, "late answer", str(reply.outcome))
+        if topic != closing.topic or any(
+            (each.event, each.detail) == (late.event, late.detail) for each in self.events
+        ):
+            return False
+        self.events.append(late)
+        return True
 
     def stick(self, now_ms: int, reason: str) -> None:
         """Wait for an operator, or for a late reply."""
@@ -242,7 +308,7 @@ class Progress:
         return len(self.events) < len(before)
 
     def dumps(self) -> str:
-        """Return the stored form. Add no field: 0.2.0 shares the table in a deployment, and would fail on it."""
+        """Return the stored form. Add no field: 0.10.0 shares the table in a deployment, and would fail on it."""
         fields = asdict(self)
         for step in fields["steps"]:
             step["timeout"] = step["timeout"] and f"{duration_ms('timeout', step['timeout'])}ms"

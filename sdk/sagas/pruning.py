@@ -15,7 +15,7 @@ from tallymq._db.visibility import Unreadable, may_have_rows
 from tallymq.databases.schema import IDS_MAX, insert_or_ignore
 from tallymq.sagas.barrier import watermark_id
 from tallymq.sagas.callbacks import CallbackRows
-from tallymq.sagas.progress import DONE, FAILED
+from tallymq.sagas.progress import CLOSED, DONE, FAILED
 from tallymq.sagas.protocol import REPLIES_ENDING, first_step_id
 from tallymq.sagas.store import NOTED_MS
 
@@ -77,11 +77,11 @@ def finished_sagas(group: str, topic: str, before_ms: int) -> OldRows | None:
         return None
     name = topic.removeprefix(f"{group}.").removesuffix(REPLIES_ENDING)
     condition = (
-        "state IN (?, ?) AND (changed_ms < ? OR changed_ms BETWEEN ? AND ?) AND producer_group = ? AND saga_name = ?"
+        "state IN (?, ?, ?) AND (changed_ms < ? OR changed_ms BETWEEN ? AND ?) AND producer_group = ? AND saga_name = ?"
     )
     rows = CallbackRows(group, name)
     skipped = [_between(rows.skipped_key(state, 0), rows.skipped_key(state, before_ms)) for state in (DONE, FAILED)]
-    values = [DONE, FAILED, before_ms, NOTED_MS, NOTED_MS + before_ms, group, name]
+    values = [DONE, FAILED, CLOSED, before_ms, NOTED_MS, NOTED_MS + before_ms, group, name]
     return OldRows("tallymq_saga", "saga_key", condition, values, skipped)
 
 

@@ -17,6 +17,7 @@ from tallymq._produce.engine import Engine
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.progress import DONE
 from tallymq.sagas.protocol import Reply
+from tallymq.sagas.sweep import Sweep
 from tallymq.types import Health
 
 log = logging.getLogger("tallymq")
@@ -28,7 +29,7 @@ REPEAT_S = 60.0
 
 
 class Replies:
-    """Also registers this process's `callbacks`, and has the skipped ones run. Belongs to the engine's loop."""
+    """Also registers this process's `callbacks`, has the skipped ones run, and sweeps. Belongs to the engine's loop."""
 
     def __init__(
         self,
@@ -39,8 +40,10 @@ class Replies:
         rows: CallbackRows,
         callbacks: Collection[str],
         left_behind: LeftBehind,
+        sweep: Sweep,
     ) -> None:
         self.engine = engine
+        self.sweep = sweep
         self._database = database
         self._make = make
         self._topic = topic
@@ -72,6 +75,8 @@ class Replies:
         consumer = self._consumer
         health = Health(is_live=True) if consumer is None else consumer.health()
         failing = self._streak.health().problems + self._left_behind.health().problems
+        if consumer is not None:
+            failing += self.sweep.streak.health().problems
         background = health.background_problems + failing
         return replace(health, problems=health.problems + failing, background_problems=background)
 
@@ -86,6 +91,7 @@ class Replies:
             )
         await self._join_or_leave(deadline)
         self._tasks.append(asyncio.create_task(self._run()))
+        self._tasks.append(asyncio.create_task(self.sweep.run(lambda: self._consumer is not None)))
 
     def wake(self) -> None:
         """Poll now: the callbacks of this or another process have changed. Thread-safe."""

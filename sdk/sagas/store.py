@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from tallymq._db.keys import require_duplicates
 from tallymq._db.left_behind import GROUPS_MAX, Work
@@ -37,6 +37,14 @@ class StoredSaga:
         return messaging_pb2.Record.FromString(self.record)
 
 
+class Place(NamedTuple):
+    """A saga's place in the index, among those in its state."""
+
+    changed_ms: int
+    key: str
+
+
+START = Place(0, "")
 Selection = Generator[Statement, Rows, list[StoredSaga]]
 
 
@@ -91,6 +99,20 @@ def with_id(saga_id: str, group: str, name: str) -> Selection:
 def stuck_after(key: str, group: str, name: str) -> Selection:
     """Return the next page of stuck sagas, in the order of their keys."""
     return _select("state = ? AND saga_key > ?", [STUCK, key], group, name, "saga_key", PAGE)
+
+
+def changed_before(
+    state: str, before_ms: int, after: Place, group: str, name: str, limit: int
+) -> Generator[Statement, Rows, list[tuple[Place, Progress]]]:
+    """Return the next sagas in a state that have not changed since a time. It reads one range of the index."""
+    found = yield Statement(
+        "SELECT changed_ms, progress FROM tallymq_saga "
+        "WHERE state = ? AND changed_ms >= ? AND changed_ms < ? AND (changed_ms > ? OR saga_key > ?) "
+        "AND producer_group = ? AND saga_name = ? ORDER BY changed_ms, saga_key LIMIT ?",
+        [state, after.changed_ms, before_ms, after.changed_ms, after.key, group, name, limit],
+    )
+    sagas = [(number(changed_ms), Progress.loads(text(progress))) for changed_ms, progress in found.rows]
+    return [(Place(changed_ms, progress.key), progress) for changed_ms, progress in sagas]
 
 
 def _select(condition: str, values: Sequence[object], group: str, name: str, order: str, limit: int) -> Selection:

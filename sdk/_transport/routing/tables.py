@@ -33,7 +33,7 @@ class LeaderTable:
         self.leaderless: dict[int, Leaderless] = {}
         self.avoided: Final[set[int]] = set()
         """The shards that had no working leader at the latest news, even if `addresses` still has the former one."""
-        self._epoch = 0
+        self.epoch = 0
         self._terms: dict[int, int] = {}
 
     def set_leader(self, shard: int, address: str) -> None:
@@ -65,8 +65,8 @@ class LeaderTable:
 
     def update_epoch(self, epoch: int) -> None:
         """Forget the terms of earlier epochs: terms start over in a restored cluster."""
-        if epoch > self._epoch:
-            self._epoch = epoch
+        if epoch > self.epoch:
+            self.epoch = epoch
             self._terms.clear()
 
     def update(self, shards: Iterable[messaging_pb2.RouteShard], nodes: dict[str, str], asks: int) -> None:
