@@ -177,6 +177,8 @@ class Scanner:
         fates, matcher = now.fates(start, end), matcher_of(Filter(*now.filter))
         with_keys, bytes_end = self._request.with_keys, self._read_bytes + STEP_BYTES
         topic, with_outbox_ids = self._request.topic, self._request.with_outbox_ids
+        # A consumer that does not state another's filter gets every message, and nothing records which did.
+        rejected = pb.MESSAGE_FATE_UNKNOWN if now.has_consumers_filter else pb.MESSAGE_FATE_FILTERED
         for entry in now.entries(start, end):
             first, source, is_redriven = max(entry.first_offset, start), entry.source, entry.redrive is not None
             if self._read_bytes >= bytes_end:
@@ -191,7 +193,7 @@ class Scanner:
                     ScannedMessage(
                         offset,
                         encode_id(source.instance, source.sequence, source.first_position + number),
-                        _fate(fates, offset - start, is_filtered=is_filtered),
+                        _fate(fates, offset - start, rejected if is_filtered else pb.MESSAGE_FATE_ACKNOWLEDGED),
                         entry.visible_ms,
                         now.epoch(entry, offset),
                         is_redriven,
@@ -218,11 +220,11 @@ def _numbers(entry: QueueEntry, first: int, end: int) -> Iterator[tuple[int, int
     return zip(range(first, end), numbers[first - entry.first_offset :], strict=False)
 
 
-def _fate(fates: Fates, bit: int, *, is_filtered: bool) -> int:
+def _fate(fates: Fates, bit: int, otherwise: int) -> int:
     if fates.unfinished >> bit & 1:
         return pb.MESSAGE_FATE_UNFINISHED
     if fates.dead >> bit & 1:
         return pb.MESSAGE_FATE_DEAD_LETTER
     if fates.unhandled >> bit & 1:
         return pb.MESSAGE_FATE_UNKNOWN
-    return pb.MESSAGE_FATE_FILTERED if is_filtered else pb.MESSAGE_FATE_ACKNOWLEDGED
+    return otherwise

@@ -39,11 +39,13 @@ class Difference:
 
     Attributes:
         kind: "lost": the group acknowledged the message, and the inbox has no row for it. "unsent": the sender has a
-            key that no message has. "unrecorded": the sender has none of a message's keys.
-        message_id: The message. This and its position are None for "unsent".
+            key that no message has, and the group has not applied it. "uncertain": the same, but the group may have
+            applied a message that is gone, so do not send it again unchecked. "unrecorded": the sender has none of a
+            message's keys.
+        message_id: The message. This and its position are None for "unsent" and "uncertain".
         queue: Its queue.
         offset: Its position there.
-        time: When it became visible; for "unsent", the query's second column.
+        time: When it became visible; for a sender's key, the query's second column.
         key: The sender's key, or the message's first one. None for "lost".
 
     Example:
@@ -51,7 +53,7 @@ class Difference:
             print(difference.kind, difference.message_id)
     """
 
-    kind: Literal["lost", "unsent", "unrecorded"]
+    kind: Literal["lost", "unsent", "uncertain", "unrecorded"]
     message_id: str | None = None
     queue: int | None = None
     offset: int | None = None
@@ -69,8 +71,9 @@ class UncheckedRange:
         end_offset: The offset after the last one.
         messages: How many there are in the range.
         reason: "retention" has removed them, or they are before `since`. Or they have no row, but the inbox was
-            "pruned" there, or the group may have "skipped" them: by its start, a reset, an earlier filter, or the
-            deletion of a dead letter. "no_inbox" is for Celery tasks that are not known to be an `InboxTask`.
+            "pruned" there, or the group may have "skipped" them: by its start, a reset, an earlier filter, a
+            consumer's filter, or the deletion of a dead letter.
+            "no_inbox" is for Celery tasks that are not known to be an `InboxTask`.
             "purged" covers all offsets up to the end of the last purge. "purged_delayed" messages had no offsets.
 
     Example:
@@ -94,11 +97,13 @@ class Reconciliation:
         lost: How many of them have lost their effect.
         repaired: How many of those were delivered again.
         redelivering: Messages of an earlier repair or redrive that the group has not finished yet.
-        unsent: The sender's keys that no message has.
+        unsent: The sender's keys that no message has, and that the group has not applied.
         unrecorded: The messages that have none of the sender's keys.
         pending: The topic's messages that are in doubt, delayed or held. Their keys count as unsent.
         differences: The first `limit` differences.
         unchecked: What could not be checked.
+        uncertain: The sender's keys that no message has, but that the group may have applied.
+        orphans: The messages that the inbox has and the topic has lost. Counted only if a key has no message.
 
     Example:
         found = tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db")
@@ -114,11 +119,13 @@ class Reconciliation:
     pending: int
     differences: tuple[Difference, ...]
     unchecked: tuple[UncheckedRange, ...]
+    uncertain: int = 0
+    orphans: int = 0
 
     @property
     def is_consistent(self) -> bool:
         """Whether no difference was found, or all were repaired."""
-        return self.lost == self.repaired and not self.unsent and not self.unrecorded
+        return self.lost == self.repaired and not (self.unsent or self.uncertain or self.unrecorded)
 
 
 @result
@@ -202,7 +209,8 @@ class InboxOperations(Caller):
                 and plain Celery tasks. Otherwise such a handler's message becomes a dead letter.
             since: Leave out the messages that became visible earlier.
             sent_query: A SELECT of the keys that were sent, to compare with the messages' `key` and `keys`. A second
-                column may hold the time; a key from before the messages that were read is then not reported.
+                column may hold the time; a key from before the messages that were read is then not reported,
+                and one that is newer than all that the group can have applied is "unsent" rather than "uncertain".
             sent_from: The database of that query: a URL, a blocking engine, or a function that connects.
             limit: How many differences the result holds, 0 to 1,000,000. The counts cover all.
             on_difference: Called with each difference, whatever the limit.
@@ -396,7 +404,7 @@ async def _report(
     from tallymq.admin._reconcile.ledger import UNPROVEN
 
     counts, kept = Counter[str](), list[Difference]()
-    async for difference in _differences(found, comparison.read_from_ms):
+    async for difference in _differences(found, comparison):
         counts[difference.kind] += 1
         if len(kept) < limit:
             kept.append(difference)
@@ -411,6 +419,8 @@ async def _report(
         repaired=await comparison.repair() if repair else 0,
         redelivering=comparison.redelivering,
         unsent=counts["unsent"],
+        uncertain=counts["uncertain"],
+        orphans=comparison.orphans,
         unrecorded=counts["unrecorded"],
         pending=comparison.pending,
         differences=tuple(kept),
@@ -421,15 +431,16 @@ async def _report(
     )
 
 
-async def _differences(found: Ledger, read_from_ms: int) -> AsyncIterator[Difference]:
+async def _differences(found: Ledger, comparison: Comparison) -> AsyncIterator[Difference]:
     from tallymq.admin._reconcile.ledger import LOST, UNRECORDED, UNSENT
 
     async for rows in found.pages(LOST):
         for id_, queue, offset, time_ms in rows:
             yield Difference(kind="lost", message_id=id_.hex(), queue=queue, offset=offset, time=utc_time(time_ms))
-    async for rows in found.pages(UNSENT, read_from_ms):
+    async for rows in found.pages(UNSENT, comparison.read_from_ms):
         for key, time_ms in rows:
-            yield Difference(kind="unsent", key=key.decode(errors="replace"), time=time_ms and utc_time(time_ms))
+            kind: Literal["uncertain", "unsent"] = "uncertain" if comparison.may_be_applied(time_ms) else "unsent"
+            yield Difference(kind=kind, key=key.decode(errors="replace"), time=time_ms and utc_time(time_ms))
     async for rows in found.pages(UNRECORDED):
         for id_, queue, offset, time_ms, key in rows:
             place = {"message_id": id_.hex(), "queue": queue, "offset": offset}

@@ -30,7 +30,7 @@ _REASONS = {
     "since": "before --since",
     "pruned": "the inbox was pruned",
     "no_inbox": "Celery tasks that are not known to use the inbox",
-    "skipped": "perhaps never handled: start position, reset, earlier filter or deleted dead letter",
+    "skipped": "perhaps never handled: start position, reset, filter or deleted dead letter",
 }
 _UNCHECKED = (
     Column("NOT CHECKED: QUEUE", "queue", right=True),
@@ -79,6 +79,7 @@ def reconcile(
     """List the messages that GROUP has acknowledged on TOPIC and whose effect its database has lost.
 
     With --sent-query it also lists the sender's keys that no message has, and the messages that have none of them.
+    Do not send an `uncertain` key again unchecked: the group may have applied it before a restore of the cluster.
     Producers and consumers may keep running. The exit code is 8 if a difference remains.
     """
     sender = sender or (os.environ.get(FROM_VARIABLE, "") if sent_query else "")
@@ -145,5 +146,14 @@ class _Report:
             printer.say(f"{found.redelivering:,} of an earlier repair or redrive still wait for a consumer.")
         if has_sender:
             printer.say(f"The sender: {found.unsent:,} keys unsent, {found.unrecorded:,} messages unrecorded.")
-        if found.unsent and found.pending:
-            printer.say(f"{found.pending:,} messages are in doubt, delayed or held. Their keys count as unsent.")
+        if found.uncertain:
+            lost = f"it has applied {found.orphans:,} messages that the topic has lost"
+            why = (
+                lost if found.orphans else "its inbox is pruned, or goes back further than the messages that were read"
+            )
+            printer.say(
+                f"{found.uncertain:,} more keys are uncertain, and unsafe to send again. They have no message, but the "
+                f"group may have applied them: {why}. Look each one up in the receiver's own data."
+            )
+        if (found.unsent or found.uncertain) and found.pending:
+            printer.say(f"{found.pending:,} messages are in doubt, delayed or held. Their keys are listed too.")

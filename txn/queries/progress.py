@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.group import present
-from tallymq.txn.consumption.group_options import filter_on
+from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter
 from tallymq.txn.consumption.in_flight import entries_at, unfinished_bits, watermark_of
 from tallymq.txn.consumption.redrive import dead_bits
 from tallymq.txn.consumption.replay_epoch import epoch_at
@@ -38,6 +38,7 @@ class Progress:
         self.cursor = unhandled.under_filter(cursor or CursorState("", topic, 0), group)
         self.queue = queue
         self.filter = filter_on(group, topic)
+        self.has_consumers_filter = has_consumers_filter(group, topic)
 
     @property
     def watermark(self) -> int:

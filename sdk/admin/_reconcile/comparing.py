@@ -3,6 +3,9 @@
 The order of the reads makes it exact under load. A handler commits before it acknowledges, so the inbox is asked after
 the broker. A pruner commits its horizon before it deletes, so the horizons are read last. A sender commits before its
 message is visible, so its keys are read before the topic to find unsent ones, and after it to find unrecorded ones.
+
+A key without a message may have had one that the group applied before a restore of the cluster lost it. The inbox then
+has an *orphan*, a row without a message. Rows hold no keys, so only a key that is newer than every orphan is cleared.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import groupby
 
 from tallymq._base.tasks import stop_tasks
@@ -31,6 +35,9 @@ from tallymq.proto.refusals import Error
 
 SETTLE_ROUNDS, SETTLE_S = 5, 1.0
 """How often and how long to wait for the messages of transactions that had only just committed."""
+CLOCK_MARGIN_MS = 60_000
+"""How far the clocks of the sender and the receiver may differ unnoticed."""
+_NEVER_MS = (1 << 63) - 1
 _FINISHED = (pb.MESSAGE_FATE_ACKNOWLEDGED, pb.MESSAGE_FATE_UNKNOWN)
 
 
@@ -55,6 +62,8 @@ class Comparison:
         self._has_tasks = False
         self._offsets: dict[int, int] = {}
         """Where each queue goes on."""
+        self._start_offsets: dict[int, int] = {}
+        """Where the reading of each queue began, or resumed after a gap."""
         self._done = self._total = 0
         self.checked = self.redelivering = 0
         self.unread: list[tuple[int, int, int, str]] = []
@@ -63,6 +72,14 @@ class Comparison:
         """How many delayed messages were purged, by queue."""
         self.read_from_ms = request.since_ms
         """Every message that became visible since then was read."""
+        self.orphans = 0
+        """The messages that the inbox has and the topic has lost. They are counted only if a key has no message."""
+        self._applied_until_ms = 0
+        """The group may have applied a lost message up to this time of the sender; 0 if it has applied none."""
+
+    def may_be_applied(self, time_ms: int | None) -> bool:
+        """Return whether the group may have applied a key that has no message, given the sender's time of it."""
+        return bool(self._applied_until_ms) and (time_ms or 0) <= self._applied_until_ms
 
     @property
     def pending(self) -> int:
@@ -88,10 +105,16 @@ class Comparison:
             if await self._found.has_any(ledger.UNSENT, self.read_from_ms):
                 await asyncio.sleep(SETTLE_S)
                 await self._walk()
+        if has_unsent := await self._found.has_any(ledger.UNSENT, self.read_from_ms):
+            await self._read_inbox()
+            # Some of the rows belong to messages that have arrived since the last walk.
+            await self._walk()
         if await self._found.has_any(ledger.UNRECORDED):
             await self._read_sent(is_late=True)
         horizons = await self._inbox.run(lambda dialect: pruning.horizons(dialect, group, topic))
         await self._found.note_pruned(horizons)
+        if has_unsent:
+            await self._find_applied(max(horizons.values(), default=0))
         if self._has_tasks:
             await self._found.excuse_plain_tasks()
 
@@ -127,6 +150,25 @@ class Comparison:
         if self._request.sent is not None:
             async for keys in sent_keys(*self._request.sent):
                 await self._found.note_sent(keys, is_late=is_late)
+
+    async def _read_inbox(self) -> None:
+        def page(after: str, _dialect: str) -> Generator[Statement, Rows, tuple[list[pruning.Row], str]]:
+            return pruning.old_rows(self._request.group, self._request.topic, after, _NEVER_MS)
+
+        last = None
+        while last != "":
+            rows, last = await self._inbox.run(partial(page, last or ""))
+            await self._found.note_inbox(rows)
+
+    async def _find_applied(self, pruned_ms: int) -> None:
+        """Find up to when the group may have applied lost messages. Orphans from before `pruned_ms` may be gone."""
+        orphans = await self._found.orphans(self._start_offsets, self.read_from_ms)
+        self.orphans = orphans.lost
+        if newest_ms := max(orphans.newest_ms, pruned_ms):
+            until_ms = newest_ms + CLOCK_MARGIN_MS + await self._found.sender_ahead_ms()
+            # If too few keys are old enough to explain the orphans, the sender's times cannot be trusted.
+            is_explained = await self._found.unmatched_until(until_ms) >= orphans.lost
+            self._applied_until_ms = until_ms if is_explained else _NEVER_MS
 
     async def _walk(self) -> None:
         """Compare what is new in each queue. A redriven message may move to an added queue, so those come later."""
@@ -164,12 +206,14 @@ class Comparison:
             offset=offset,
             since_time_ms=self._request.since_ms,
             with_keys=self._request.sent is not None,
-            with_outbox_ids=with_outbox_ids,
+            with_outbox_ids=with_outbox_ids or self._request.sent is not None,
         )
         return await self._call(request, pb.ScanGroupReply)
 
     def _note_position(self, queue: int, page: pb.ScanGroupReply) -> None:
         asked, self._offsets[queue] = self._offsets.get(queue, 0), page.next_offset
+        if asked < page.start_offset:
+            self._start_offsets[queue] = page.start_offset
         if page.purged_until_time_ms:
             self.read_from_ms = max(self.read_from_ms, page.purged_until_time_ms + 1)
         if page.purged_delayed:
@@ -209,6 +253,7 @@ class Comparison:
             await self._found.note_tasks(tasks, with_row)
         if self._request.sent is not None:
             await self._found.match(queue, [each for each in messages if not each.redriven])
+            await self._found.note_stored(messages)
 
     async def _add_outbox_ids(self, queue: int, messages: Sequence[pb.ScannedMessage]) -> None:
         """Ask again for these few, because an outbox id makes the broker read the stored record."""

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from tallymq._base.threads import DaemonThreads
+from tallymq._inbox.sql.pruning import Row
 from tallymq.admin._reconcile.tasks import Task
 from tallymq.exceptions import Unavailable
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.headers import inbox_id
 
 Result = TypeVar("Result")
 
@@ -20,10 +22,15 @@ _TABLES = """
     CREATE TABLE missing (id BLOB PRIMARY KEY, queue, offset, visible_ms, epoch, reason) WITHOUT ROWID;
     CREATE TABLE task (id BLOB PRIMARY KEY, name, is_marked) WITHOUT ROWID;
     CREATE TABLE inbox_task (name PRIMARY KEY, since_ms) WITHOUT ROWID;
-    CREATE TABLE sent (key BLOB PRIMARY KEY, time_ms, is_matched) WITHOUT ROWID;
+    CREATE TABLE sent (key BLOB PRIMARY KEY, time_ms, is_matched, visible_ms) WITHOUT ROWID;
+    CREATE TABLE stored (inbox_id PRIMARY KEY) WITHOUT ROWID;
+    CREATE TABLE orphan (inbox_id PRIMARY KEY, queue, offset, created_ms) WITHOUT ROWID;
     CREATE TABLE unmatched (id BLOB, key BLOB, number, queue, offset, visible_ms, PRIMARY KEY (id, key)) WITHOUT ROWID;
 """
-"""`missing` has the finished messages without an inbox row. `reason` is why that proves nothing, or else NULL."""
+"""`missing` has the finished messages without an inbox row. `reason` is why that proves nothing, or else NULL.
+
+`stored` has the inbox ids of the messages that were read, and `orphan` the inbox rows that belong to none of them.
+"""
 
 LOST = "SELECT id, queue, offset, visible_ms FROM missing WHERE reason IS NULL ORDER BY queue, offset"
 UNPROVEN = (
@@ -35,6 +42,13 @@ UNRECORDED = (
     "SELECT id, queue, offset, visible_ms, key FROM unmatched AS message WHERE number = 0 AND NOT EXISTS "
     "(SELECT 1 FROM unmatched AS same JOIN sent USING (key) WHERE same.id = message.id) ORDER BY queue, offset"
 )
+
+
+class Orphans(NamedTuple):
+    """The inbox rows without a message: when the newest was written, and how many messages the topic has lost."""
+
+    newest_ms: int
+    lost: int
 
 
 class Ledger:
@@ -83,20 +97,53 @@ class Ledger:
 
     async def note_sent(self, keys: Sequence[tuple[bytes, int | None]], *, is_late: bool) -> None:
         """Add the sender's keys and times. Those that are read after the topic need no message."""
-        await self._write("INSERT OR IGNORE INTO sent VALUES (?, ?, ?)", [(*each, is_late) for each in keys])
+        await self._write("INSERT OR IGNORE INTO sent VALUES (?, ?, ?, NULL)", [(*each, is_late) for each in keys])
 
     async def match(self, queue: int, messages: Iterable[pb.ScannedMessage]) -> None:
         """Tick off the sender's keys that these messages have, and add the messages that have none of them."""
         listed = [(m.message_id, m.offset, m.visible_time_ms, list(m.keys)) for m in messages]
+        tick_off = "UPDATE sent SET is_matched = 1, visible_ms = MAX(IFNULL(visible_ms, 0), ?) WHERE key = ?"
 
         def match() -> None:
             execute = self._connection.execute
             for message_id, offset, visible_ms, keys in listed:
-                if not sum(execute("UPDATE sent SET is_matched = 1 WHERE key = ?", [key]).rowcount for key in keys):
+                if not sum(execute(tick_off, [visible_ms, key]).rowcount for key in keys):
                     rows = [(message_id, key, n, queue, offset, visible_ms) for n, key in enumerate(keys or [b""])]
                     self._connection.executemany("INSERT OR IGNORE INTO unmatched VALUES (?, ?, ?, ?, ?, ?)", rows)
 
         await self._run(match)
+
+    async def note_stored(self, messages: Iterable[pb.ScannedMessage]) -> None:
+        """Add the ids under which an inbox may have rows for these messages."""
+        names = [
+            (inbox_id(identifier.hex(), epoch),)
+            for each in messages
+            for identifier in filter(None, (each.message_id, each.outbox_id))
+            for epoch in {0, each.replay_epoch}
+        ]
+        await self._write("INSERT OR IGNORE INTO stored VALUES (?)", names)
+
+    async def note_inbox(self, rows: Sequence[Row]) -> None:
+        """Add the inbox rows whose messages have not been read so far."""
+        sql = "INSERT INTO orphan SELECT ?, ?, ?, ? WHERE NOT EXISTS (SELECT 1 FROM stored WHERE inbox_id = ?)"
+        await self._write(sql, [(*each, each.message_id) for each in rows])
+
+    async def orphans(self, start_offsets: Mapping[int, int], read_from_ms: int) -> Orphans:
+        """Sum up the rows that still have no message. The queues were read from `start_offsets` on."""
+        await self._write("DELETE FROM orphan WHERE inbox_id IN stored", [()])
+        newest_ms = await self._number("SELECT MAX(created_ms) FROM orphan")
+        # A message that was not read is not lost. One from an outbox has two rows.
+        await self._write("DELETE FROM orphan WHERE queue = ? AND offset < ?", list(start_offsets.items()))
+        places = "SELECT DISTINCT queue, offset FROM orphan WHERE created_ms >= ?"
+        return Orphans(newest_ms, await self._number(f"SELECT COUNT(*) FROM ({places})", read_from_ms))  # noqa: S608 - a constant
+
+    async def sender_ahead_ms(self) -> int:
+        """Return how far the sender's times lie after those of their messages at most, as with a wrong time zone."""
+        return max(await self._number("SELECT MAX(time_ms - visible_ms) FROM sent"), 0)
+
+    async def unmatched_until(self, time_ms: int) -> int:
+        """Return how many keys without a message have no time, or none after `time_ms`."""
+        return await self._number("SELECT COUNT(*) FROM sent WHERE NOT is_matched AND IFNULL(time_ms, 0) <= ?", time_ms)
 
     async def pages(self, sql: str, *parameters: object) -> AsyncIterator[list[Any]]:
         """Yield the rows of one of this module's queries."""
@@ -107,6 +154,9 @@ class Ledger:
     async def has_any(self, sql: str, *parameters: object) -> bool:
         """Return whether such a query has a row."""
         return bool(await self._run(lambda: self._connection.execute(f"{sql} LIMIT 1", parameters).fetchall()))
+
+    async def _number(self, sql: str, *parameters: object) -> int:
+        return int(await self._run(lambda: self._connection.execute(sql, parameters).fetchone()[0]) or 0)
 
     async def _write(self, sql: str, rows: Sequence[Sequence[object]]) -> None:
         if rows:

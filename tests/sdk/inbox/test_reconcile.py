@@ -154,13 +154,22 @@ def test_what_the_group_never_got_is_not_lost(receiver):
     assert receiver.reconcile().lost == 5
 
 
+def test_only_an_operators_filter_proves_that_a_message_needs_no_row(receiver):
+    receiver.create().send(0, tag="other")
+    receiver.admin.create_group(receiver.name)
+    receiver.admin.update_group(receiver.name, topic=receiver.name, tags="paid")
+    receiver.consume()
+    found = receiver.reconcile()
+    assert (found.lost, found.unchecked) == (0, ())
+
+
 def test_a_filter_counts_from_when_it_was_set(receiver):
     receiver.create().send(0, tag="other")
     (paid,) = receiver.send(1, tag="paid")
     receiver.consume(tags="paid")
     receiver.lose(paid)
     found = receiver.reconcile()
-    assert (lost(found), found.unchecked) == ({paid}, ())
+    assert (lost(found), unchecked(found)) == ({paid}, [(0, 1, 1, "skipped")])
     (other,) = receiver.send(2, tag="other")
     receiver.consume(tags="*")
     receiver.lose(other)
@@ -257,6 +266,73 @@ def test_the_senders_keys_are_compared_both_ways(request, receiver, tmp_path, se
     assert len(sender.ask("SELECT id FROM account")) == 7
 
 
+def kinds(receiver, times_s, **options):
+    """Reconcile with a sender that has these keys, each with a time that many seconds from now, or with None."""
+    rows = [
+        f"SELECT '{key}', {'NULL' if after_s is None else time.time() + after_s}" for key, after_s in times_s.items()
+    ]
+    found = receiver.reconcile(sent_from=receiver.inbox, sent_query=" UNION ".join(rows), **options)
+    return {each.key: each.kind for each in found.differences}, found.orphans
+
+
+def apply_lost_message(receiver, offset):
+    """Write the row that a message leaves which the group applies, and which a restore then loses."""
+    row = receiver.name, "f" * 32, receiver.name, 0, offset, int(time.time() * 1_000)
+    receiver.execute("INSERT INTO tallymq_inbox VALUES (?, ?, ?, ?, ?, ?)", *row)
+
+
+@pytest.mark.parametrize(
+    ("times_s", "unsent"),
+    [
+        pytest.param({"k1": None, "k2": None, "k3": None}, [], id="without times"),
+        pytest.param({"k1": -1, "k2": -1, "k3": 600}, ["k3"], id="with times"),
+        pytest.param({"k1": 7_200, "k2": -1, "k3": 7_100}, [], id="times ahead of the messages"),
+        pytest.param({"k1": -1, "k2": 600, "k3": 600}, [], id="no key explains the row"),
+    ],
+)
+def test_a_key_is_unsent_only_if_it_is_newer_than_every_lost_message_that_was_applied(receiver, times_s, unsent):
+    receiver.create().send(1)
+    receiver.consume()
+    # The new history has used the lost message's offset again.
+    apply_lost_message(receiver, offset=0)
+    expected = {key: "unsent" if key in unsent else "uncertain" for key in ("k2", "k3")}
+    assert kinds(receiver, times_s) == (expected, 1)
+
+
+def test_the_rows_of_a_replay_and_of_messages_that_arrive_meanwhile_are_no_orphans(receiver, monkeypatch):
+    receiver.create().send(1)
+    receiver.consume()
+    receiver.reset(reapply=True)
+    receiver.consume()
+    monkeypatch.setattr(comparing, "SETTLE_ROUNDS", 0)
+    late = []
+
+    def go_on(*_progress):
+        if not late:
+            with Tally(receiver.url) as tally:
+                late.append(tally.publish(receiver.name, 2, key="k2"))
+            with receiver.running():
+                wait_for("the late message", lambda: 2 in receiver.effects())
+
+    assert kinds(receiver, dict.fromkeys(["k1", "k2", "k3"]), progress=go_on) == ({"k3": "unsent"}, 0)
+
+
+def test_a_key_from_before_the_messages_that_were_read_is_uncertain(receiver):
+    receiver.create().send(1)
+    receiver.consume()
+    receiver.expire()
+    assert kinds(receiver, {"k1": None, "k2": 600}) == ({"k1": "uncertain", "k2": "unsent"}, 0)
+
+
+def test_a_pruned_inbox_clears_only_later_keys(receiver):
+    receiver.create().send(1)
+    receiver.consume()
+    with closing(sqlite3.connect(receiver.path)) as connection, connection:
+        row = receiver.name, receiver.name, 0, int(time.time() * 1_000), 1
+        connection.execute("INSERT INTO tallymq_pruned VALUES (?, ?, ?, ?, ?)", row)
+    assert kinds(receiver, {"k1": -1, "k2": -1, "k3": 600}) == ({"k2": "uncertain", "k3": "unsent"}, 0)
+
+
 @pytest.mark.parametrize("is_terminal", [False, True])
 def test_the_progress_bar_is_drawn_only_on_a_terminal_and_is_erased(receiver, is_terminal):
     receiver.create().send(1, 2, 3, 4)
@@ -292,6 +368,11 @@ def test_the_command_reports_for_people_and_for_cron(receiver, cluster, bare_cli
     receiver.consume()
     both = reconcile("--sent-query", "SELECT 'k' || (n + 1) FROM effect", "--from", receiver.inbox)
     assert (both.code, "1 keys unsent, 1 messages unrecorded" in both.err) == (8, True)
+    apply_lost_message(receiver, offset=9)
+    unsafe = reconcile("--sent-query", "SELECT 'k' || n FROM effect UNION SELECT 'k4'", "--from", receiver.inbox)
+    assert unsafe.code == 8
+    assert [line.split()[0] for line in unsafe.out.splitlines()[1:]] == ["uncertain"]
+    assert "unsafe to send again" in unsafe.err
     assert (reconcile(group="nobody").code, reconcile("--sent-query", "SELECT 1").code) == (3, 2)
 
 
