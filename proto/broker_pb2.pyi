@@ -229,6 +229,56 @@ class CheckedMessage(_message.Message):
     compression: str
     def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ...) -> None: ...
 
+class ClaimGroupRequest(_message.Message):
+    __slots__ = ("topic", "consumer_group", "database", "is_fresh", "token", "wait_ms")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    IS_FRESH_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    consumer_group: str
+    database: InboxDatabase
+    is_fresh: bool
+    token: bytes
+    wait_ms: int
+    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., database: _Optional[_Union[InboxDatabase, _Mapping]] = ..., is_fresh: bool = ..., token: _Optional[bytes] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class InboxDatabase(_message.Message):
+    __slots__ = ("dialect", "name", "id", "servers")
+    DIALECT_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    SERVERS_FIELD_NUMBER: _ClassVar[int]
+    dialect: str
+    name: str
+    id: str
+    servers: _containers.RepeatedCompositeFieldContainer[ServerHeartbeats]
+    def __init__(self, dialect: _Optional[str] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., servers: _Optional[_Iterable[_Union[ServerHeartbeats, _Mapping]]] = ...) -> None: ...
+
+class ServerHeartbeats(_message.Message):
+    __slots__ = ("row", "first_time_ms", "last_time_ms")
+    ROW_FIELD_NUMBER: _ClassVar[int]
+    FIRST_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    row: str
+    first_time_ms: int
+    last_time_ms: int
+    def __init__(self, row: _Optional[str] = ..., first_time_ms: _Optional[int] = ..., last_time_ms: _Optional[int] = ...) -> None: ...
+
+class ClaimGroupReply(_message.Message):
+    __slots__ = ("must_wait", "problem", "identify_again", "token")
+    MUST_WAIT_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    IDENTIFY_AGAIN_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    must_wait: bool
+    problem: str
+    identify_again: bool
+    token: bytes
+    def __init__(self, must_wait: bool = ..., problem: _Optional[str] = ..., identify_again: bool = ..., token: _Optional[bytes] = ...) -> None: ...
+
 class ReceiveRequest(_message.Message):
     __slots__ = ("topic", "consumer_group", "max_messages", "wait_ms", "lease_ms", "start_at_latest", "start_at_time_ms", "tags", "where", "decompress", "refund_expired", "manual_attempts", "max_per_key")
     TOPIC_FIELD_NUMBER: _ClassVar[int]

@@ -69,6 +69,11 @@ class BrokerStub(object):
                 request_serializer=tallymq_dot_proto_dot_broker__pb2.ReceiveRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_broker__pb2.ReceiveReply.FromString,
                 )
+        self.ClaimGroup = channel.unary_unary(
+                '/tallymq.v1.Broker/ClaimGroup',
+                request_serializer=tallymq_dot_proto_dot_broker__pb2.ClaimGroupRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_broker__pb2.ClaimGroupReply.FromString,
+                )
         self.Read = channel.unary_unary(
                 '/tallymq.v1.Broker/Read',
                 request_serializer=tallymq_dot_proto_dot_broker__pb2.BroadcastRequest.SerializeToString,
@@ -174,6 +179,14 @@ class BrokerServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ClaimGroup(self, request, context):
+        """Says whether a consumer with an inbox may receive, or must wait because its group runs on another database. Call it
+        before the first Receive, and then again and again until the consumer stops. See clients/writing-a-client.md.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Read(self, request, context):
         """Broadcast: returns the messages after a cursor, without a group or leases. Nothing is acknowledged or stored.
         """
@@ -266,6 +279,11 @@ def add_BrokerServicer_to_server(servicer, server):
                     servicer.Receive,
                     request_deserializer=tallymq_dot_proto_dot_broker__pb2.ReceiveRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_broker__pb2.ReceiveReply.SerializeToString,
+            ),
+            'ClaimGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.ClaimGroup,
+                    request_deserializer=tallymq_dot_proto_dot_broker__pb2.ClaimGroupRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_broker__pb2.ClaimGroupReply.SerializeToString,
             ),
             'Read': grpc.unary_unary_rpc_method_handler(
                     servicer.Read,
@@ -486,6 +504,23 @@ class Broker(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/Receive',
             tallymq_dot_proto_dot_broker__pb2.ReceiveRequest.SerializeToString,
             tallymq_dot_proto_dot_broker__pb2.ReceiveReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ClaimGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/ClaimGroup',
+            tallymq_dot_proto_dot_broker__pb2.ClaimGroupRequest.SerializeToString,
+            tallymq_dot_proto_dot_broker__pb2.ClaimGroupReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -54,6 +54,10 @@ class BrokerStub:
     """Streams the group's undecided transactions, again and again with backoff, until each is decided."""
     Receive: _grpc.UnaryUnaryMultiCallable[_broker_pb2.ReceiveRequest, _broker_pb2.ReceiveReply]
     """Leases messages, waiting up to wait_ms for the first. A message that is not acknowledged is delivered again."""
+    ClaimGroup: _grpc.UnaryUnaryMultiCallable[_broker_pb2.ClaimGroupRequest, _broker_pb2.ClaimGroupReply]
+    """Says whether a consumer with an inbox may receive, or must wait because its group runs on another database. Call it
+    before the first Receive, and then again and again until the consumer stops. See clients/writing-a-client.md.
+    """
     Read: _grpc.UnaryUnaryMultiCallable[_broker_pb2.BroadcastRequest, _broker_pb2.BroadcastReply]
     """Broadcast: returns the messages after a cursor, without a group or leases. Nothing is acknowledged or stored."""
     Ack: _grpc.UnaryUnaryMultiCallable[_broker_pb2.AckRequest, _broker_pb2.SettleReply]
@@ -89,6 +93,10 @@ class BrokerAsyncStub(BrokerStub):
     """Streams the group's undecided transactions, again and again with backoff, until each is decided."""
     Receive: _aio.UnaryUnaryMultiCallable[_broker_pb2.ReceiveRequest, _broker_pb2.ReceiveReply]  # type: ignore[assignment]
     """Leases messages, waiting up to wait_ms for the first. A message that is not acknowledged is delivered again."""
+    ClaimGroup: _aio.UnaryUnaryMultiCallable[_broker_pb2.ClaimGroupRequest, _broker_pb2.ClaimGroupReply]  # type: ignore[assignment]
+    """Says whether a consumer with an inbox may receive, or must wait because its group runs on another database. Call it
+    before the first Receive, and then again and again until the consumer stops. See clients/writing-a-client.md.
+    """
     Read: _aio.UnaryUnaryMultiCallable[_broker_pb2.BroadcastRequest, _broker_pb2.BroadcastReply]  # type: ignore[assignment]
     """Broadcast: returns the messages after a cursor, without a group or leases. Nothing is acknowledged or stored."""
     Ack: _aio.UnaryUnaryMultiCallable[_broker_pb2.AckRequest, _broker_pb2.SettleReply]  # type: ignore[assignment]
@@ -187,6 +195,16 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_pb2.ReceiveReply, _abc.Awaitable[_broker_pb2.ReceiveReply]]:
         """Leases messages, waiting up to wait_ms for the first. A message that is not acknowledged is delivered again."""
+
+    @_abc_1.abstractmethod
+    def ClaimGroup(
+        self,
+        request: _broker_pb2.ClaimGroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_pb2.ClaimGroupReply, _abc.Awaitable[_broker_pb2.ClaimGroupReply]]:
+        """Says whether a consumer with an inbox may receive, or must wait because its group runs on another database. Call it
+        before the first Receive, and then again and again until the consumer stops. See clients/writing-a-client.md.
+        """
 
     @_abc_1.abstractmethod
     def Read(

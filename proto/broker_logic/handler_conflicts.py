@@ -131,10 +131,10 @@ def handler_of(start: pb.SubscribeStart) -> Handler | None:
         return None
     check_text(start.handler.name, 1, NAME_BYTES_MAX, "handler.name")
     check_text(start.handler.code_digest, 0, DIGEST_BYTES_MAX, "handler.code_digest")
-    return Handler(_printable(start.handler.name), _printable(start.handler.code_digest))
+    return Handler(printable(start.handler.name), printable(start.handler.code_digest))
 
 
-def _printable(text: str) -> str:
+def printable(text: str) -> str:
     """Keep one consumer from putting line breaks or terminal commands into the logs of the others."""
     return "".join(character if character.isprintable() else "?" for character in text)
 

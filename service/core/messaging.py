@@ -13,6 +13,7 @@ from tallymq.proto.broker_logic.model import Accepted, ConsumerOptions, Delivere
 from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_fetch
+from tallymq.service.core.consume.database_claims import Claim, Verdict
 from tallymq.service.core.consume.filter_holds import FilterHolds
 from tallymq.service.core.consume.presence import Usage
 from tallymq.service.core.errors import Error, Refused
@@ -120,6 +121,10 @@ class Messaging:
     ) -> HandlerConflict | None:
         """Count a consumer's handler as live for up to `wait_ms`, and return its group's conflict on the topic."""
         return await self._consumers.handlers.watch(group, topic, handler, wait_ms)
+
+    async def claim_group(self, principal: Principal, group: str, topic: str, claim: Claim, wait_ms: int) -> Verdict:
+        """Count a consumer's database as live for up to `wait_ms`, and return whether the consumer must wait."""
+        return await self._consumers.databases.claim(group, topic, claim, wait_ms)
 
     async def open_leases(
         self, principal: Principal, group: str, topic: str, shard: int, consumer: int, *, ends_stream: bool = False

@@ -132,6 +132,7 @@ class Monitors:
         self._free_bytes_min = settings.free_bytes_min
         self._find_topic = cluster.find_topic
         self._handlers = data.consumers.handlers
+        self._databases = data.consumers.databases
         self._loop_lags = core.metrics.recent_lags
         median = "Median event loop lag in the last minute"
         core.metrics.gauge("tallymq_loop_lag_median_seconds", median, lambda: [({}, self._loop_lags.median_s)])
@@ -170,6 +171,7 @@ class Monitors:
             node_load(self.monitor.samples, self._loop_lags.median_s, self.monitor.flows, self._find_topic),
             self.stalled_consumers.found,
             self.stalled_consumers.unread,
+            database_conflicts=self._databases.conflicts(),
             unreceived_topics=sorted({topic for each in self._retention.values() for topic in each.unreceived})[
                 :SHOWN_MAX
             ],

@@ -80,6 +80,7 @@ class DataPath:
     def _leadership(self, shard: int, is_leader: bool) -> None:
         self.consumers.watches.end_all()
         self.consumers.handlers.leadership_changed()
+        self.consumers.databases.leadership_changed()
         if is_leader:
             self.delivery.wake_shard(shard)
             self.consumers.open_leases.began_to_lead(shard)

@@ -1359,6 +1359,286 @@ func (x *CheckedMessage) GetCompression() string {
 	return ""
 }
 
+type ClaimGroupRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	ConsumerGroup string                 `protobuf:"bytes,2,opt,name=consumer_group,json=consumerGroup,proto3" json:"consumer_group,omitempty"`
+	Database      *InboxDatabase         `protobuf:"bytes,3,opt,name=database,proto3" json:"database,omitempty"`               // As the consumer last found it.
+	IsFresh       bool                   `protobuf:"varint,4,opt,name=is_fresh,json=isFresh,proto3" json:"is_fresh,omitempty"` // The consumer has found `database`, as a primary, since it got `token`.
+	Token         []byte                 `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`                     // From the last reply; empty in a consumer's first call.
+	WaitMs        uint32                 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`    // How long to wait for a change. Up to 60,000; default: do not wait.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClaimGroupRequest) Reset() {
+	*x = ClaimGroupRequest{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClaimGroupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClaimGroupRequest) ProtoMessage() {}
+
+func (x *ClaimGroupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClaimGroupRequest.ProtoReflect.Descriptor instead.
+func (*ClaimGroupRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *ClaimGroupRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *ClaimGroupRequest) GetConsumerGroup() string {
+	if x != nil {
+		return x.ConsumerGroup
+	}
+	return ""
+}
+
+func (x *ClaimGroupRequest) GetDatabase() *InboxDatabase {
+	if x != nil {
+		return x.Database
+	}
+	return nil
+}
+
+func (x *ClaimGroupRequest) GetIsFresh() bool {
+	if x != nil {
+		return x.IsFresh
+	}
+	return false
+}
+
+func (x *ClaimGroupRequest) GetToken() []byte {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
+func (x *ClaimGroupRequest) GetWaitMs() uint32 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+type InboxDatabase struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dialect       string                 `protobuf:"bytes,1,opt,name=dialect,proto3" json:"dialect,omitempty"` // "postgresql", "mysql" or "sqlite".
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`       // The name whose hash is the first half of `id`; up to 1,024 bytes.
+	Id            string                 `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`           // As PrepareTransactionRequest.database.
+	Servers       []*ServerHeartbeats    `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"` // Optional: the 8 server rows of tallymq_relay with the latest `until_ms`.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InboxDatabase) Reset() {
+	*x = InboxDatabase{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InboxDatabase) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InboxDatabase) ProtoMessage() {}
+
+func (x *InboxDatabase) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InboxDatabase.ProtoReflect.Descriptor instead.
+func (*InboxDatabase) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *InboxDatabase) GetDialect() string {
+	if x != nil {
+		return x.Dialect
+	}
+	return ""
+}
+
+func (x *InboxDatabase) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *InboxDatabase) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *InboxDatabase) GetServers() []*ServerHeartbeats {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+type ServerHeartbeats struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Row           string                 `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`                                       // The column `producer_group`; up to 255 bytes.
+	FirstTimeMs   int64                  `protobuf:"varint,2,opt,name=first_time_ms,json=firstTimeMs,proto3" json:"first_time_ms,omitempty"` // The column `token`.
+	LastTimeMs    int64                  `protobuf:"varint,3,opt,name=last_time_ms,json=lastTimeMs,proto3" json:"last_time_ms,omitempty"`    // The column `until_ms`.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServerHeartbeats) Reset() {
+	*x = ServerHeartbeats{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerHeartbeats) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerHeartbeats) ProtoMessage() {}
+
+func (x *ServerHeartbeats) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerHeartbeats.ProtoReflect.Descriptor instead.
+func (*ServerHeartbeats) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ServerHeartbeats) GetRow() string {
+	if x != nil {
+		return x.Row
+	}
+	return ""
+}
+
+func (x *ServerHeartbeats) GetFirstTimeMs() int64 {
+	if x != nil {
+		return x.FirstTimeMs
+	}
+	return 0
+}
+
+func (x *ServerHeartbeats) GetLastTimeMs() int64 {
+	if x != nil {
+		return x.LastTimeMs
+	}
+	return 0
+}
+
+type ClaimGroupReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	MustWait      bool                   `protobuf:"varint,1,opt,name=must_wait,json=mustWait,proto3" json:"must_wait,omitempty"`                // Receive nothing, and release the messages that no handler has begun.
+	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`                                   // For the log and for health. It may be set without `must_wait`.
+	IdentifyAgain bool                   `protobuf:"varint,3,opt,name=identify_again,json=identifyAgain,proto3" json:"identify_again,omitempty"` // Ask the database who it is before the next call.
+	Token         []byte                 `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`                                       // Opaque.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClaimGroupReply) Reset() {
+	*x = ClaimGroupReply{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClaimGroupReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClaimGroupReply) ProtoMessage() {}
+
+func (x *ClaimGroupReply) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClaimGroupReply.ProtoReflect.Descriptor instead.
+func (*ClaimGroupReply) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *ClaimGroupReply) GetMustWait() bool {
+	if x != nil {
+		return x.MustWait
+	}
+	return false
+}
+
+func (x *ClaimGroupReply) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *ClaimGroupReply) GetIdentifyAgain() bool {
+	if x != nil {
+		return x.IdentifyAgain
+	}
+	return false
+}
+
+func (x *ClaimGroupReply) GetToken() []byte {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
 type ReceiveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -1386,7 +1666,7 @@ type ReceiveRequest struct {
 
 func (x *ReceiveRequest) Reset() {
 	*x = ReceiveRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1678,7 @@ func (x *ReceiveRequest) String() string {
 func (*ReceiveRequest) ProtoMessage() {}
 
 func (x *ReceiveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1691,7 @@ func (x *ReceiveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveRequest.ProtoReflect.Descriptor instead.
 func (*ReceiveRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{21}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReceiveRequest) GetTopic() string {
@@ -1514,7 +1794,7 @@ type ReceiveReply struct {
 
 func (x *ReceiveReply) Reset() {
 	*x = ReceiveReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1526,7 +1806,7 @@ func (x *ReceiveReply) String() string {
 func (*ReceiveReply) ProtoMessage() {}
 
 func (x *ReceiveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1539,7 +1819,7 @@ func (x *ReceiveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveReply.ProtoReflect.Descriptor instead.
 func (*ReceiveReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{22}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReceiveReply) GetMessages() []*ReceivedMessage {
@@ -1586,7 +1866,7 @@ type ReceivedMessage struct {
 
 func (x *ReceivedMessage) Reset() {
 	*x = ReceivedMessage{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1598,7 +1878,7 @@ func (x *ReceivedMessage) String() string {
 func (*ReceivedMessage) ProtoMessage() {}
 
 func (x *ReceivedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1611,7 +1891,7 @@ func (x *ReceivedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedMessage.ProtoReflect.Descriptor instead.
 func (*ReceivedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{23}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReceivedMessage) GetId() string {
@@ -1806,7 +2086,7 @@ type BroadcastRequest struct {
 
 func (x *BroadcastRequest) Reset() {
 	*x = BroadcastRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[24]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1818,7 +2098,7 @@ func (x *BroadcastRequest) String() string {
 func (*BroadcastRequest) ProtoMessage() {}
 
 func (x *BroadcastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[24]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1831,7 +2111,7 @@ func (x *BroadcastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BroadcastRequest.ProtoReflect.Descriptor instead.
 func (*BroadcastRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{24}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *BroadcastRequest) GetTopic() string {
@@ -1909,7 +2189,7 @@ type BroadcastReply struct {
 
 func (x *BroadcastReply) Reset() {
 	*x = BroadcastReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[25]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1921,7 +2201,7 @@ func (x *BroadcastReply) String() string {
 func (*BroadcastReply) ProtoMessage() {}
 
 func (x *BroadcastReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[25]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1934,7 +2214,7 @@ func (x *BroadcastReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BroadcastReply.ProtoReflect.Descriptor instead.
 func (*BroadcastReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{25}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BroadcastReply) GetMessages() []*ReceivedMessage {
@@ -1974,7 +2254,7 @@ type AckRequest struct {
 
 func (x *AckRequest) Reset() {
 	*x = AckRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[26]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1986,7 +2266,7 @@ func (x *AckRequest) String() string {
 func (*AckRequest) ProtoMessage() {}
 
 func (x *AckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[26]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1999,7 +2279,7 @@ func (x *AckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRequest.ProtoReflect.Descriptor instead.
 func (*AckRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{26}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AckRequest) GetReceipts() []string {
@@ -2021,7 +2301,7 @@ type NackRequest struct {
 
 func (x *NackRequest) Reset() {
 	*x = NackRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[27]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2033,7 +2313,7 @@ func (x *NackRequest) String() string {
 func (*NackRequest) ProtoMessage() {}
 
 func (x *NackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[27]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2046,7 +2326,7 @@ func (x *NackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackRequest.ProtoReflect.Descriptor instead.
 func (*NackRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{27}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *NackRequest) GetReceipts() []string {
@@ -2087,7 +2367,7 @@ type ReleaseLeaseRequest struct {
 
 func (x *ReleaseLeaseRequest) Reset() {
 	*x = ReleaseLeaseRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[28]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2099,7 +2379,7 @@ func (x *ReleaseLeaseRequest) String() string {
 func (*ReleaseLeaseRequest) ProtoMessage() {}
 
 func (x *ReleaseLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[28]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2112,7 +2392,7 @@ func (x *ReleaseLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{28}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReleaseLeaseRequest) GetReceipts() []string {
@@ -2140,7 +2420,7 @@ type ExtendLeaseRequest struct {
 
 func (x *ExtendLeaseRequest) Reset() {
 	*x = ExtendLeaseRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[29]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2152,7 +2432,7 @@ func (x *ExtendLeaseRequest) String() string {
 func (*ExtendLeaseRequest) ProtoMessage() {}
 
 func (x *ExtendLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[29]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2165,7 +2445,7 @@ func (x *ExtendLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ExtendLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{29}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ExtendLeaseRequest) GetReceipts() []string {
@@ -2198,7 +2478,7 @@ type SettleReply struct {
 
 func (x *SettleReply) Reset() {
 	*x = SettleReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[30]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2490,7 @@ func (x *SettleReply) String() string {
 func (*SettleReply) ProtoMessage() {}
 
 func (x *SettleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[30]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2503,7 @@ func (x *SettleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleReply.ProtoReflect.Descriptor instead.
 func (*SettleReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{30}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SettleReply) GetDelayed() bool {
@@ -2337,7 +2617,29 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\vcompression\x18\a \x01(\tR\vcompression\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaf\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd1\x01\n" +
+	"\x11ClaimGroupRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12%\n" +
+	"\x0econsumer_group\x18\x02 \x01(\tR\rconsumerGroup\x125\n" +
+	"\bdatabase\x18\x03 \x01(\v2\x19.tallymq.v1.InboxDatabaseR\bdatabase\x12\x19\n" +
+	"\bis_fresh\x18\x04 \x01(\bR\aisFresh\x12\x14\n" +
+	"\x05token\x18\x05 \x01(\fR\x05token\x12\x17\n" +
+	"\await_ms\x18\x06 \x01(\rR\x06waitMs\"\x85\x01\n" +
+	"\rInboxDatabase\x12\x18\n" +
+	"\adialect\x18\x01 \x01(\tR\adialect\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\x126\n" +
+	"\aservers\x18\x04 \x03(\v2\x1c.tallymq.v1.ServerHeartbeatsR\aservers\"j\n" +
+	"\x10ServerHeartbeats\x12\x10\n" +
+	"\x03row\x18\x01 \x01(\tR\x03row\x12\"\n" +
+	"\rfirst_time_ms\x18\x02 \x01(\x03R\vfirstTimeMs\x12 \n" +
+	"\flast_time_ms\x18\x03 \x01(\x03R\n" +
+	"lastTimeMs\"\x85\x01\n" +
+	"\x0fClaimGroupReply\x12\x1b\n" +
+	"\tmust_wait\x18\x01 \x01(\bR\bmustWait\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\x12%\n" +
+	"\x0eidentify_again\x18\x03 \x01(\bR\ridentifyAgain\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\fR\x05token\"\xaf\x03\n" +
 	"\x0eReceiveRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12%\n" +
 	"\x0econsumer_group\x18\x02 \x01(\tR\rconsumerGroup\x12!\n" +
@@ -2420,7 +2722,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12#\n" +
 	"\rbegin_attempt\x18\x03 \x01(\bR\fbeginAttempt\"'\n" +
 	"\vSettleReply\x12\x18\n" +
-	"\adelayed\x18\x01 \x01(\bR\adelayed2\xdc\b\n" +
+	"\adelayed\x18\x01 \x01(\bR\adelayed2\xa6\t\n" +
 	"\x06Broker\x126\n" +
 	"\x04Send\x12\x17.tallymq.v1.SendRequest\x1a\x15.tallymq.v1.SendReply\x12E\n" +
 	"\tGetLayout\x12\x1c.tallymq.v1.GetLayoutRequest\x1a\x1a.tallymq.v1.GetLayoutReply\x12<\n" +
@@ -2432,7 +2734,9 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\vCommitBatch\x12\x1b.tallymq.v1.EndBatchRequest\x1a\x19.tallymq.v1.EndBatchReply\x12G\n" +
 	"\rRollbackBatch\x12\x1b.tallymq.v1.EndBatchRequest\x1a\x19.tallymq.v1.EndBatchReply\x12C\n" +
 	"\x06Checks\x12\x19.tallymq.v1.ChecksRequest\x1a\x1c.tallymq.v1.TransactionCheck0\x01\x12?\n" +
-	"\aReceive\x12\x1a.tallymq.v1.ReceiveRequest\x1a\x18.tallymq.v1.ReceiveReply\x12@\n" +
+	"\aReceive\x12\x1a.tallymq.v1.ReceiveRequest\x1a\x18.tallymq.v1.ReceiveReply\x12H\n" +
+	"\n" +
+	"ClaimGroup\x12\x1d.tallymq.v1.ClaimGroupRequest\x1a\x1b.tallymq.v1.ClaimGroupReply\x12@\n" +
 	"\x04Read\x12\x1c.tallymq.v1.BroadcastRequest\x1a\x1a.tallymq.v1.BroadcastReply\x126\n" +
 	"\x03Ack\x12\x16.tallymq.v1.AckRequest\x1a\x17.tallymq.v1.SettleReply\x128\n" +
 	"\x04Nack\x12\x17.tallymq.v1.NackRequest\x1a\x17.tallymq.v1.SettleReply\x12C\n" +
@@ -2454,7 +2758,7 @@ func file_tallymq_proto_broker_proto_rawDescGZIP() []byte {
 	return file_tallymq_proto_broker_proto_rawDescData
 }
 
-var file_tallymq_proto_broker_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_tallymq_proto_broker_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_tallymq_proto_broker_proto_goTypes = []any{
 	(*Message)(nil),                   // 0: tallymq.v1.Message
 	(*GetLayoutRequest)(nil),          // 1: tallymq.v1.GetLayoutRequest
@@ -2477,22 +2781,26 @@ var file_tallymq_proto_broker_proto_goTypes = []any{
 	(*ChecksRequest)(nil),             // 18: tallymq.v1.ChecksRequest
 	(*TransactionCheck)(nil),          // 19: tallymq.v1.TransactionCheck
 	(*CheckedMessage)(nil),            // 20: tallymq.v1.CheckedMessage
-	(*ReceiveRequest)(nil),            // 21: tallymq.v1.ReceiveRequest
-	(*ReceiveReply)(nil),              // 22: tallymq.v1.ReceiveReply
-	(*ReceivedMessage)(nil),           // 23: tallymq.v1.ReceivedMessage
-	(*BroadcastRequest)(nil),          // 24: tallymq.v1.BroadcastRequest
-	(*BroadcastReply)(nil),            // 25: tallymq.v1.BroadcastReply
-	(*AckRequest)(nil),                // 26: tallymq.v1.AckRequest
-	(*NackRequest)(nil),               // 27: tallymq.v1.NackRequest
-	(*ReleaseLeaseRequest)(nil),       // 28: tallymq.v1.ReleaseLeaseRequest
-	(*ExtendLeaseRequest)(nil),        // 29: tallymq.v1.ExtendLeaseRequest
-	(*SettleReply)(nil),               // 30: tallymq.v1.SettleReply
-	nil,                               // 31: tallymq.v1.Message.HeadersEntry
-	nil,                               // 32: tallymq.v1.CheckedMessage.HeadersEntry
-	nil,                               // 33: tallymq.v1.ReceivedMessage.HeadersEntry
+	(*ClaimGroupRequest)(nil),         // 21: tallymq.v1.ClaimGroupRequest
+	(*InboxDatabase)(nil),             // 22: tallymq.v1.InboxDatabase
+	(*ServerHeartbeats)(nil),          // 23: tallymq.v1.ServerHeartbeats
+	(*ClaimGroupReply)(nil),           // 24: tallymq.v1.ClaimGroupReply
+	(*ReceiveRequest)(nil),            // 25: tallymq.v1.ReceiveRequest
+	(*ReceiveReply)(nil),              // 26: tallymq.v1.ReceiveReply
+	(*ReceivedMessage)(nil),           // 27: tallymq.v1.ReceivedMessage
+	(*BroadcastRequest)(nil),          // 28: tallymq.v1.BroadcastRequest
+	(*BroadcastReply)(nil),            // 29: tallymq.v1.BroadcastReply
+	(*AckRequest)(nil),                // 30: tallymq.v1.AckRequest
+	(*NackRequest)(nil),               // 31: tallymq.v1.NackRequest
+	(*ReleaseLeaseRequest)(nil),       // 32: tallymq.v1.ReleaseLeaseRequest
+	(*ExtendLeaseRequest)(nil),        // 33: tallymq.v1.ExtendLeaseRequest
+	(*SettleReply)(nil),               // 34: tallymq.v1.SettleReply
+	nil,                               // 35: tallymq.v1.Message.HeadersEntry
+	nil,                               // 36: tallymq.v1.CheckedMessage.HeadersEntry
+	nil,                               // 37: tallymq.v1.ReceivedMessage.HeadersEntry
 }
 var file_tallymq_proto_broker_proto_depIdxs = []int32{
-	31, // 0: tallymq.v1.Message.headers:type_name -> tallymq.v1.Message.HeadersEntry
+	35, // 0: tallymq.v1.Message.headers:type_name -> tallymq.v1.Message.HeadersEntry
 	0,  // 1: tallymq.v1.SendRequest.messages:type_name -> tallymq.v1.Message
 	0,  // 2: tallymq.v1.PrepareTransactionRequest.messages:type_name -> tallymq.v1.Message
 	7,  // 3: tallymq.v1.PrepareBatchRequest.transactions:type_name -> tallymq.v1.PrepareTransactionRequest
@@ -2504,47 +2812,51 @@ var file_tallymq_proto_broker_proto_depIdxs = []int32{
 	10, // 9: tallymq.v1.EndResult.reply:type_name -> tallymq.v1.EndTransactionReply
 	17, // 10: tallymq.v1.EndResult.error:type_name -> tallymq.v1.TransactionError
 	20, // 11: tallymq.v1.TransactionCheck.messages:type_name -> tallymq.v1.CheckedMessage
-	32, // 12: tallymq.v1.CheckedMessage.headers:type_name -> tallymq.v1.CheckedMessage.HeadersEntry
-	23, // 13: tallymq.v1.ReceiveReply.messages:type_name -> tallymq.v1.ReceivedMessage
-	33, // 14: tallymq.v1.ReceivedMessage.headers:type_name -> tallymq.v1.ReceivedMessage.HeadersEntry
-	23, // 15: tallymq.v1.BroadcastReply.messages:type_name -> tallymq.v1.ReceivedMessage
-	3,  // 16: tallymq.v1.Broker.Send:input_type -> tallymq.v1.SendRequest
-	1,  // 17: tallymq.v1.Broker.GetLayout:input_type -> tallymq.v1.GetLayoutRequest
-	5,  // 18: tallymq.v1.Broker.Cancel:input_type -> tallymq.v1.CancelRequest
-	7,  // 19: tallymq.v1.Broker.Prepare:input_type -> tallymq.v1.PrepareTransactionRequest
-	9,  // 20: tallymq.v1.Broker.Commit:input_type -> tallymq.v1.EndTransactionRequest
-	9,  // 21: tallymq.v1.Broker.Rollback:input_type -> tallymq.v1.EndTransactionRequest
-	11, // 22: tallymq.v1.Broker.PrepareBatch:input_type -> tallymq.v1.PrepareBatchRequest
-	14, // 23: tallymq.v1.Broker.CommitBatch:input_type -> tallymq.v1.EndBatchRequest
-	14, // 24: tallymq.v1.Broker.RollbackBatch:input_type -> tallymq.v1.EndBatchRequest
-	18, // 25: tallymq.v1.Broker.Checks:input_type -> tallymq.v1.ChecksRequest
-	21, // 26: tallymq.v1.Broker.Receive:input_type -> tallymq.v1.ReceiveRequest
-	24, // 27: tallymq.v1.Broker.Read:input_type -> tallymq.v1.BroadcastRequest
-	26, // 28: tallymq.v1.Broker.Ack:input_type -> tallymq.v1.AckRequest
-	27, // 29: tallymq.v1.Broker.Nack:input_type -> tallymq.v1.NackRequest
-	28, // 30: tallymq.v1.Broker.Release:input_type -> tallymq.v1.ReleaseLeaseRequest
-	29, // 31: tallymq.v1.Broker.Extend:input_type -> tallymq.v1.ExtendLeaseRequest
-	4,  // 32: tallymq.v1.Broker.Send:output_type -> tallymq.v1.SendReply
-	2,  // 33: tallymq.v1.Broker.GetLayout:output_type -> tallymq.v1.GetLayoutReply
-	6,  // 34: tallymq.v1.Broker.Cancel:output_type -> tallymq.v1.CancelReply
-	8,  // 35: tallymq.v1.Broker.Prepare:output_type -> tallymq.v1.PrepareTransactionReply
-	10, // 36: tallymq.v1.Broker.Commit:output_type -> tallymq.v1.EndTransactionReply
-	10, // 37: tallymq.v1.Broker.Rollback:output_type -> tallymq.v1.EndTransactionReply
-	12, // 38: tallymq.v1.Broker.PrepareBatch:output_type -> tallymq.v1.PrepareBatchReply
-	15, // 39: tallymq.v1.Broker.CommitBatch:output_type -> tallymq.v1.EndBatchReply
-	15, // 40: tallymq.v1.Broker.RollbackBatch:output_type -> tallymq.v1.EndBatchReply
-	19, // 41: tallymq.v1.Broker.Checks:output_type -> tallymq.v1.TransactionCheck
-	22, // 42: tallymq.v1.Broker.Receive:output_type -> tallymq.v1.ReceiveReply
-	25, // 43: tallymq.v1.Broker.Read:output_type -> tallymq.v1.BroadcastReply
-	30, // 44: tallymq.v1.Broker.Ack:output_type -> tallymq.v1.SettleReply
-	30, // 45: tallymq.v1.Broker.Nack:output_type -> tallymq.v1.SettleReply
-	30, // 46: tallymq.v1.Broker.Release:output_type -> tallymq.v1.SettleReply
-	30, // 47: tallymq.v1.Broker.Extend:output_type -> tallymq.v1.SettleReply
-	32, // [32:48] is the sub-list for method output_type
-	16, // [16:32] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	36, // 12: tallymq.v1.CheckedMessage.headers:type_name -> tallymq.v1.CheckedMessage.HeadersEntry
+	22, // 13: tallymq.v1.ClaimGroupRequest.database:type_name -> tallymq.v1.InboxDatabase
+	23, // 14: tallymq.v1.InboxDatabase.servers:type_name -> tallymq.v1.ServerHeartbeats
+	27, // 15: tallymq.v1.ReceiveReply.messages:type_name -> tallymq.v1.ReceivedMessage
+	37, // 16: tallymq.v1.ReceivedMessage.headers:type_name -> tallymq.v1.ReceivedMessage.HeadersEntry
+	27, // 17: tallymq.v1.BroadcastReply.messages:type_name -> tallymq.v1.ReceivedMessage
+	3,  // 18: tallymq.v1.Broker.Send:input_type -> tallymq.v1.SendRequest
+	1,  // 19: tallymq.v1.Broker.GetLayout:input_type -> tallymq.v1.GetLayoutRequest
+	5,  // 20: tallymq.v1.Broker.Cancel:input_type -> tallymq.v1.CancelRequest
+	7,  // 21: tallymq.v1.Broker.Prepare:input_type -> tallymq.v1.PrepareTransactionRequest
+	9,  // 22: tallymq.v1.Broker.Commit:input_type -> tallymq.v1.EndTransactionRequest
+	9,  // 23: tallymq.v1.Broker.Rollback:input_type -> tallymq.v1.EndTransactionRequest
+	11, // 24: tallymq.v1.Broker.PrepareBatch:input_type -> tallymq.v1.PrepareBatchRequest
+	14, // 25: tallymq.v1.Broker.CommitBatch:input_type -> tallymq.v1.EndBatchRequest
+	14, // 26: tallymq.v1.Broker.RollbackBatch:input_type -> tallymq.v1.EndBatchRequest
+	18, // 27: tallymq.v1.Broker.Checks:input_type -> tallymq.v1.ChecksRequest
+	25, // 28: tallymq.v1.Broker.Receive:input_type -> tallymq.v1.ReceiveRequest
+	21, // 29: tallymq.v1.Broker.ClaimGroup:input_type -> tallymq.v1.ClaimGroupRequest
+	28, // 30: tallymq.v1.Broker.Read:input_type -> tallymq.v1.BroadcastRequest
+	30, // 31: tallymq.v1.Broker.Ack:input_type -> tallymq.v1.AckRequest
+	31, // 32: tallymq.v1.Broker.Nack:input_type -> tallymq.v1.NackRequest
+	32, // 33: tallymq.v1.Broker.Release:input_type -> tallymq.v1.ReleaseLeaseRequest
+	33, // 34: tallymq.v1.Broker.Extend:input_type -> tallymq.v1.ExtendLeaseRequest
+	4,  // 35: tallymq.v1.Broker.Send:output_type -> tallymq.v1.SendReply
+	2,  // 36: tallymq.v1.Broker.GetLayout:output_type -> tallymq.v1.GetLayoutReply
+	6,  // 37: tallymq.v1.Broker.Cancel:output_type -> tallymq.v1.CancelReply
+	8,  // 38: tallymq.v1.Broker.Prepare:output_type -> tallymq.v1.PrepareTransactionReply
+	10, // 39: tallymq.v1.Broker.Commit:output_type -> tallymq.v1.EndTransactionReply
+	10, // 40: tallymq.v1.Broker.Rollback:output_type -> tallymq.v1.EndTransactionReply
+	12, // 41: tallymq.v1.Broker.PrepareBatch:output_type -> tallymq.v1.PrepareBatchReply
+	15, // 42: tallymq.v1.Broker.CommitBatch:output_type -> tallymq.v1.EndBatchReply
+	15, // 43: tallymq.v1.Broker.RollbackBatch:output_type -> tallymq.v1.EndBatchReply
+	19, // 44: tallymq.v1.Broker.Checks:output_type -> tallymq.v1.TransactionCheck
+	26, // 45: tallymq.v1.Broker.Receive:output_type -> tallymq.v1.ReceiveReply
+	24, // 46: tallymq.v1.Broker.ClaimGroup:output_type -> tallymq.v1.ClaimGroupReply
+	29, // 47: tallymq.v1.Broker.Read:output_type -> tallymq.v1.BroadcastReply
+	34, // 48: tallymq.v1.Broker.Ack:output_type -> tallymq.v1.SettleReply
+	34, // 49: tallymq.v1.Broker.Nack:output_type -> tallymq.v1.SettleReply
+	34, // 50: tallymq.v1.Broker.Release:output_type -> tallymq.v1.SettleReply
+	34, // 51: tallymq.v1.Broker.Extend:output_type -> tallymq.v1.SettleReply
+	35, // [35:52] is the sub-list for method output_type
+	18, // [18:35] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_broker_proto_init() }
@@ -2566,7 +2878,7 @@ func file_tallymq_proto_broker_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_broker_proto_rawDesc), len(file_tallymq_proto_broker_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   34,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,6 +33,7 @@ const (
 	Broker_RollbackBatch_FullMethodName = "/tallymq.v1.Broker/RollbackBatch"
 	Broker_Checks_FullMethodName        = "/tallymq.v1.Broker/Checks"
 	Broker_Receive_FullMethodName       = "/tallymq.v1.Broker/Receive"
+	Broker_ClaimGroup_FullMethodName    = "/tallymq.v1.Broker/ClaimGroup"
 	Broker_Read_FullMethodName          = "/tallymq.v1.Broker/Read"
 	Broker_Ack_FullMethodName           = "/tallymq.v1.Broker/Ack"
 	Broker_Nack_FullMethodName          = "/tallymq.v1.Broker/Nack"
@@ -64,6 +65,9 @@ type BrokerClient interface {
 	Checks(ctx context.Context, in *ChecksRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TransactionCheck], error)
 	// Leases messages, waiting up to wait_ms for the first. A message that is not acknowledged is delivered again.
 	Receive(ctx context.Context, in *ReceiveRequest, opts ...grpc.CallOption) (*ReceiveReply, error)
+	// Says whether a consumer with an inbox may receive, or must wait because its group runs on another database. Call it
+	// before the first Receive, and then again and again until the consumer stops. See clients/writing-a-client.md.
+	ClaimGroup(ctx context.Context, in *ClaimGroupRequest, opts ...grpc.CallOption) (*ClaimGroupReply, error)
 	// Broadcast: returns the messages after a cursor, without a group or leases. Nothing is acknowledged or stored.
 	Read(ctx context.Context, in *BroadcastRequest, opts ...grpc.CallOption) (*BroadcastReply, error)
 	// Marks messages as handled. A repeat succeeds.
@@ -203,6 +207,16 @@ func (c *brokerClient) Receive(ctx context.Context, in *ReceiveRequest, opts ...
 	return out, nil
 }
 
+func (c *brokerClient) ClaimGroup(ctx context.Context, in *ClaimGroupRequest, opts ...grpc.CallOption) (*ClaimGroupReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ClaimGroupReply)
+	err := c.cc.Invoke(ctx, Broker_ClaimGroup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *brokerClient) Read(ctx context.Context, in *BroadcastRequest, opts ...grpc.CallOption) (*BroadcastReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BroadcastReply)
@@ -277,6 +291,9 @@ type BrokerServer interface {
 	Checks(*ChecksRequest, grpc.ServerStreamingServer[TransactionCheck]) error
 	// Leases messages, waiting up to wait_ms for the first. A message that is not acknowledged is delivered again.
 	Receive(context.Context, *ReceiveRequest) (*ReceiveReply, error)
+	// Says whether a consumer with an inbox may receive, or must wait because its group runs on another database. Call it
+	// before the first Receive, and then again and again until the consumer stops. See clients/writing-a-client.md.
+	ClaimGroup(context.Context, *ClaimGroupRequest) (*ClaimGroupReply, error)
 	// Broadcast: returns the messages after a cursor, without a group or leases. Nothing is acknowledged or stored.
 	Read(context.Context, *BroadcastRequest) (*BroadcastReply, error)
 	// Marks messages as handled. A repeat succeeds.
@@ -329,6 +346,9 @@ func (UnimplementedBrokerServer) Checks(*ChecksRequest, grpc.ServerStreamingServ
 }
 func (UnimplementedBrokerServer) Receive(context.Context, *ReceiveRequest) (*ReceiveReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Receive not implemented")
+}
+func (UnimplementedBrokerServer) ClaimGroup(context.Context, *ClaimGroupRequest) (*ClaimGroupReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method ClaimGroup not implemented")
 }
 func (UnimplementedBrokerServer) Read(context.Context, *BroadcastRequest) (*BroadcastReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
@@ -557,6 +577,24 @@ func _Broker_Receive_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Broker_ClaimGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ClaimGroupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BrokerServer).ClaimGroup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Broker_ClaimGroup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BrokerServer).ClaimGroup(ctx, req.(*ClaimGroupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Broker_Read_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BroadcastRequest)
 	if err := dec(in); err != nil {
@@ -693,6 +731,10 @@ var Broker_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Receive",
 			Handler:    _Broker_Receive_Handler,
+		},
+		{
+			MethodName: "ClaimGroup",
+			Handler:    _Broker_ClaimGroup_Handler,
 		},
 		{
 			MethodName: "Read",

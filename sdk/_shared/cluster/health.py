@@ -121,6 +121,7 @@ def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | 
     health.findings.extend(_unprotected_groups(cluster_view))
     health.findings.extend(_unreceived_topics(cluster_view))
     health.findings.extend(_handler_conflicts(cluster_view))
+    health.findings.extend(_database_conflicts(cluster_view))
     health.findings.extend(_load(cluster_view))
     health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in node_state_notices(cluster_view))
     health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in uneven_load_notices(cluster_view))
@@ -473,6 +474,13 @@ def _handler_conflicts(cluster_view: Survey) -> Iterator[Finding]:
         is_certain = conflict.is_lasting and len(names) > 1 and conflict.duration_ms > HANDLER_CONFLICT_MS_MAX
         action = f"They have shared the group for {duration}. To follow it, run `tallymq group show {group}`."
         yield Finding("groups", PROBLEM if is_certain else NOTICE, group, conflict.message, action)
+
+
+def _database_conflicts(cluster_view: Survey) -> Iterator[Finding]:
+    leader = cluster_view.leader(0)
+    for conflict in leader[0].report.database_conflicts if leader else ():
+        action = "Stop the consumers on the database that should not have the group, or give them another group."
+        yield Finding("groups", PROBLEM, conflict.group, conflict.message, action)
 
 
 def _longest_stalled(reported: Iterable[admin.StalledGroup]) -> Iterator[tuple[str, str, str]]:

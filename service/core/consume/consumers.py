@@ -25,6 +25,7 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
 )
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.database_claims import DatabaseClaims
 from tallymq.service.core.consume.delivery import Delivery
 from tallymq.service.core.consume.filter_holds import POLLER_LIVE_S
 from tallymq.service.core.consume.groups import admit_group, ensure_in_metadata
@@ -70,6 +71,7 @@ class Consumers:
         self._draining = draining
         self.watches = Watches(cluster, draining)
         self.handlers = HandlerRegistry(cluster, draining)
+        self.databases = DatabaseClaims(cluster, draining)
         self.presence = presence
         self.polls = Presence()
         """Only the consumers that have no subscription here, and so cannot be seen to stop."""

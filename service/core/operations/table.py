@@ -90,6 +90,7 @@ OPERATIONS = Table({
         Operation("watch", Messaging.watch, SHARD, consume, retry=True, long_poll=True),
         # It may be repeated, but a retried call would be sent again in the middle of its wait.
         Operation("watch_handler", Messaging.watch_handler, METADATA, consume, long_poll=True),
+        Operation("claim_group", Messaging.claim_group, METADATA, consume, long_poll=True),
         Operation("open_leases", Messaging.open_leases, SHARD, consume, retry=True),
         Operation("check_consumer", Messaging.check_consumer, ANY_NODE, consume, retry=True),
         Operation("join_group", Messaging.join_group, SHARD, consume, retry=True),

@@ -27,8 +27,10 @@ from tallymq.proto.broker_logic.validation import (
 )
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
+from tallymq.service.core.consume.database_claims import UNDECIDED, Claim, Verdict
 from tallymq.service.core.forwarding.broadcast import Broadcasts
 from tallymq.service.core.forwarding.broker import ForwardingBroker
+from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.produce.identities import instance_of_producer
 from tallymq.service.core.simple.checks import CheckStream
 from tallymq.service.core.simple.coalescing import Coalescer
@@ -43,6 +45,7 @@ from tallymq.service.core.simple.renewals import Renewals
 from tallymq.service.core.simple.reserved_decisions import ReservedDecisions
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.service.core.simple.transactions import TransactionReader
+from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.sessions import CLIENT_BYTES_MAX
 from tallymq.txn.model.commands import LeasedRange
 
@@ -51,6 +54,8 @@ RECEIVE_BYTES_MAX = 2 << 20
 EXTEND_MS_DEFAULT = 30_000
 POLL_WAIT_MS_MIN = 250
 """The shards' leaders must learn of a poll before they can send it the checks that are due."""
+FIRST_CLAIM_S_MAX = 3.0
+"""How long a consumer's start waits for the metadata shard's leader. The other shards can deliver without it."""
 LOST_NAMED_MAX = 64
 """The most receipts that a LEASE_LOST error lists."""
 
@@ -303,6 +308,24 @@ class SimpleBroker:
         count = count_fitting(messages, RECEIVE_BYTES_MAX)
         self.release_soon(principal, messages[count:])
         return [with_plain_body(each) for each in messages[:count]]
+
+    async def claim_group(self, principal: Principal, topic: str, group: str, claim: Claim, wait_ms: int) -> Verdict:
+        """Return whether a consumer must wait for another database, once that is news to it or after `wait_ms`."""
+        forwarding = self._forwarding
+        is_first = not claim.token and not wait_ms
+        with hints(), Tasks() as tasks:
+            call = tasks.start(forwarding.call(Messaging.claim_group, principal, group, topic, claim, wait_ms))
+            try:
+                await tasks.until_first(forwarding.draining, call, timeout_s=FIRST_CLAIM_S_MAX if is_first else None)
+            except Refused as refused:
+                if not (is_first and refused.row.retryable):
+                    raise
+            else:
+                if call.done():
+                    verdict: Verdict = call.result()
+                    return verdict
+            forwarding.draining.check()
+            return UNDECIDED
 
     async def _begin_attempt(self, principal: Principal, suspect: Received) -> bool:
         """Let a suspect's lease use an attempt if it runs out. Return whether the lease is still held."""

@@ -12,6 +12,8 @@ from tallymq.proto.broker_logic.validation import check_heartbeat, check_items
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
+from tallymq.service.core.consume.database_claims import Claim
+from tallymq.service.core.consume.database_rivals import Database, Heartbeats
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.batches import TRANSACTIONS_MAX, run_batch
 from tallymq.service.core.simple.errors import check_transaction_size
@@ -41,7 +43,7 @@ class _Handlers:
     def handler(self, settings: ServerSettings) -> GenericHandler:
         core = self._core
         limits = {"Checks": settings.sessions_max, "Receive": settings.subscriptions_max}
-        limits["Read"] = settings.subscriptions_max
+        limits |= dict.fromkeys(("Read", "ClaimGroup"), settings.subscriptions_max)
         calls = Calls(
             SERVICE, core, limits, metric_prefix="Broker.", full_text=True, reads={"Read"}, leases={"Receive"}
         )
@@ -57,6 +59,7 @@ class _Handlers:
         # On the wire, a server stream is a bidirectional one whose client sends one message.
         calls.stream("Checks", self.checks)
         calls.unary("Receive", broker_pb2.ReceiveRequest, self.receive, bytes_max=WAITING_REQUEST_BYTES_MAX)
+        calls.unary("ClaimGroup", broker_pb2.ClaimGroupRequest, self.claim_group, bytes_max=WAITING_REQUEST_BYTES_MAX)
         calls.unary("Read", broker_pb2.BroadcastRequest, self.read, bytes_max=READ_REQUEST_BYTES_MAX)
         calls.unary("Ack", broker_pb2.AckRequest, self.ack)
         calls.unary("Nack", broker_pb2.NackRequest, self.nack)
@@ -163,6 +166,17 @@ class _Handlers:
             decompress=request.decompress,
         )
         return broker_pb2.ReceiveReply(messages=map(fields_of, found))
+
+    async def claim_group(
+        self, request: broker_pb2.ClaimGroupRequest, principal: Principal
+    ) -> broker_pb2.ClaimGroupReply:
+        given = request.database
+        servers = tuple(Heartbeats(each.row, each.first_time_ms, each.last_time_ms) for each in given.servers)
+        claim = Claim(Database(given.dialect, given.name, given.id), servers, request.is_fresh, request.token)
+        verdict = await self._simple.claim_group(
+            principal, request.topic, request.consumer_group, claim, request.wait_ms
+        )
+        return broker_pb2.ClaimGroupReply(**asdict(verdict))
 
     async def read(self, request: broker_pb2.BroadcastRequest, principal: Principal) -> broker_pb2.BroadcastReply:
         given = {field.name: getattr(request, field.name) for field in request.DESCRIPTOR.fields}

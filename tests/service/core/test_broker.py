@@ -13,6 +13,8 @@ from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import load
 from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.database_claims import Claim
+from tallymq.service.core.consume.database_rivals import Database
 from tallymq.service.core.errors import Refused
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.node import now_ms
@@ -96,6 +98,7 @@ CALLS = {
     "fence_source": (Action.PUBLISH, TOPIC, [1, FenceSource("orders", 1, 0, bytes(16), 1)], {}),
     "watch": (Action.CONSUME, TOPIC, ["readers", "orders", [1], 0], {}),
     "watch_handler": (Action.CONSUME, TOPIC, ["readers", "orders", Handler("bill"), 0], {}),
+    "claim_group": (Action.CONSUME, TOPIC, ["readers", "orders", Claim(Database("mysql", "shop", "1" * 32)), 0], {}),
     "open_leases": (Action.CONSUME, TOPIC, ["readers", "orders", 1, 7], {}),
     "check_consumer": (Action.CONSUME, TOPIC, ["readers", "orders"], {}),
     "check_producer": (Action.PUBLISH, Resource("topic", "?"), [], {}),

@@ -32,6 +32,8 @@ from tallymq.service.core.access.authorizer import UNRESOLVED, Action, Authorize
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.core.clients.registry import ConnectionFilter
+from tallymq.service.core.consume.database_claims import Claim
+from tallymq.service.core.consume.database_rivals import Database
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.operations.model import Also, Servers
@@ -65,6 +67,7 @@ ARGUMENTS = {
     "Grant": Grant("", ""),
     "HalfFrame": HalfFrame([], ""),
     "Handler": Handler(""),
+    "Claim": Claim(Database("", "", "")),
     "Retry": SimpleNamespace(group="", topic=""),
     "LeasedRange": LeasedRange("", 0, 0, 0, 0),
     "Login": Login(),

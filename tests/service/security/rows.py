@@ -176,6 +176,11 @@ MESSAGING = (
     Row("Broker.RollbackBatch", producers("decide"), end_batch, "ALREADY_COMMITTED"),
     Row("Broker.Checks", producers("decide"), lambda n: {"producer_group": n.producers}),
     Row("Broker.Receive", CONSUME, lambda n: {"consumer_group": n.group, "topic": n.topic}),
+    Row(
+        "Broker.ClaimGroup",
+        CONSUME,
+        lambda n: {"consumer_group": n.group, "topic": n.topic, "database": {"dialect": "mysql", "id": "1" * 32}},
+    ),
     Row("Broker.Read", topic("consume"), lambda n: {"topic": n.topic, "start_at_earliest": True}),
     Row("Broker.Ack", CONSUME, lambda n: {"receipts": [n.receipt]}),
     Row("Broker.Nack", CONSUME, lambda n: {"receipts": [n.receipt]}),

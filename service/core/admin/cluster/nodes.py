@@ -32,6 +32,7 @@ from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup
 from tallymq.service.core.clients.expiry import ExpiringCredential
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.database_claims import DatabaseConflict
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.queries.replica_queries import count_dead_letters
@@ -156,6 +157,7 @@ class Warnings:
     unread_topics: Sequence[UnreadTopic] = ()
     expiring_credentials: Sequence[ExpiringCredential] = ()
     unreceived_topics: Sequence[str] = ()
+    database_conflicts: Sequence[DatabaseConflict] = ()
 
 
 @dataclass(frozen=True)
