@@ -68,7 +68,6 @@ if TYPE_CHECKING:
         RetryLater,
         RunningHandler,
         Tls,
-        Way,
     )
 
 _register("memory transport", "tallymq.memory.broker")
@@ -116,7 +115,6 @@ _HOMES = {
         "RetryLater",
         "RunningHandler",
         "Tls",
-        "Way",
     ),
 }
 _HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
@@ -166,7 +164,6 @@ __all__ = [
     "Transaction",
     "Unavailable",
     "UnknownTopic",
-    "Way",
 ]
 
 

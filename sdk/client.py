@@ -85,7 +85,7 @@ class Tally(Registry):
             the block or handler ends. That changes methods of the driver for the whole process. With False such a
             commit is real, so a failure after it can separate a change from its message or its inbox row.
             "connection" means True. See docs/guides/transactions.md.
-        listener_rule: Changes nothing. "skip_rerun" (or "0.4") names the only rule for SQLAlchemy's `before_commit`
+        listener_rule: Changes nothing. "skip_rerun" names the only rule for SQLAlchemy's `before_commit`
             listeners: see docs/guides/sqlalchemy.md.
         circuit_breaker: While the broker is known to be down, let only one publish at a time wait for it, and fail the
             others at once. An outage then cannot fill the connection pool with waiting transactions.

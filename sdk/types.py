@@ -86,10 +86,6 @@ class DeliveryPath(Enum):
     """Written to the outbox table in the transaction, and sent once the broker is available."""
 
 
-Way = DeliveryPath
-"""The earlier name of DeliveryPath."""
-
-
 @dataclass(frozen=True, slots=True)
 class RunningHandler:
     """A call of a handler that has not ended.
@@ -333,7 +329,7 @@ class Postpone(Exception):
     """Raised by a handler to have the message delivered again after a delay, without using an attempt.
 
     The handler's changes are rolled back. Nothing limits how often a message is postponed, so the handler must set its
-    own deadline. While a node or gateway is older than 0.7.0, the client logs an error, and an attempt is used.
+    own deadline.
 
     Args:
         delay: In seconds or as a timedelta. It is clamped to between 1 ms and 24 hours. The attribute `delay_s` has it
@@ -486,8 +482,7 @@ class Message(_Readable):
         queue: The queue within the topic.
         offset: The position in the queue.
         attempt: The number of this delivery to the group, from 1.
-        last_attempt: Whether a failure of this delivery makes the message a dead letter. A broker before 0.6.0 never
-            sets it.
+        last_attempt: Whether a failure of this delivery makes the message a dead letter.
         born_time: When it was published, by the producer's clock. For a row that `tallymq relay` has read, it is the
             relay's time. None if the producer gave none, as over HTTP.
         visible_time: When it became visible to consumers.

@@ -248,11 +248,6 @@ def numbered(message: Outgoing, number: str = "") -> Outgoing:
     return _with_reserved_header(message, record, value)
 
 
-def has_outbox_header(message: Outgoing) -> bool:
-    """Return whether the message has the outbox header."""
-    return bool(header_of(messaging_pb2.Record.FromString(message.record), RELAYED_HEADER))
-
-
 def _with_reserved_header(message: Outgoing, record: messaging_pb2.Record, value: str) -> Outgoing:
     if RELAYED_HEADER.encode() in message.record and header_of(record, RELAYED_HEADER):
         return message

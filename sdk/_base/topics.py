@@ -54,6 +54,5 @@ def not_beside(request: pb.CreateTopicRequest) -> str:
     """Return the warning for a topic that does not lie where the request asked."""
     return (
         f"Topic {request.name!r} is not known to be beside {request.beside!r}, so a transaction with both may cost "
-        "more. An existing topic never moves, and servers before 0.8.0 ignore the option. "
-        "`tallymq topic show` lists the shard of each queue."
+        "more. An existing topic never moves. `tallymq topic show` lists the shard of each queue."
     )

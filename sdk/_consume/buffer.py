@@ -89,10 +89,10 @@ class Buffer:
 
     async def start(self, shards: Sequence[int], deadline: float) -> None:
         """Join the group and begin to receive, by `deadline` (loop time). Raises TallyError."""
-        has_position = await join_group(self._cluster, self._spec, self._calls, shards, deadline)
+        await join_group(self._cluster, self._spec, self._calls, shards, deadline)
         self._watcher = asyncio.create_task(self._watch_buffer())
         self._tasks.append(asyncio.create_task(self._lost.watch_loop()))
-        self.subscription.start(has_position=has_position)
+        self.subscription.start(has_position=not self._spec.from_start)
 
     async def stop(self) -> None:
         """Stop receiving, and release the waiting messages. The leases of running messages are still extended."""
@@ -127,7 +127,7 @@ class Buffer:
             message = message_of(delivery, number, record)
             leased = Leased(delivery.queue, delivery.lease, message.offset)
             work = Work(message, leased, shard, credit_bytes(record), credit, now)
-            work.refundable, work.suspect = delivery.refundable, delivery.suspect
+            work.suspect = delivery.suspect
             if record.compression:
                 work.compressed = record
             credit.received(work.size)
@@ -163,7 +163,7 @@ class Buffer:
         self._add_shard(shard)
         for offset in range(leased.first_offset, leased.first_offset + leased.count):
             if (missing := Leased(leased.queue, leased.lease, offset)) not in self.held:
-                self._batchers[shard].release(missing, refundable=True)
+                self._batchers[shard].release(missing)
                 self._abandoned[leased.queue, leased.lease] = self._cluster.loop.time()
 
     def _add_shard(self, shard: int) -> None:
@@ -203,7 +203,7 @@ class Buffer:
 
         If the rest of the run were committed first, a crash could bring this message back after it.
         """
-        if work.lost or not (work.refundable and self._has_inbox):
+        if work.lost or not self._has_inbox:
             return
         if work.next_in_run is None or not await self._batchers[work.shard].confirm(REJECTION_WAIT_S_MAX):
             self._release_rest(work)
@@ -217,7 +217,7 @@ class Buffer:
         """
         for work in works:
             has_rest = work.next_in_run is not None and work.next_in_run.leased in self.held
-            if has_rest and work.refundable and work.run_deadline <= self._cluster.loop.time():
+            if has_rest and work.run_deadline <= self._cluster.loop.time():
                 self._release_rest(work)
 
     def _end_run(self, work: Work) -> None:
@@ -241,7 +241,7 @@ class Buffer:
         It may not if the broker waits for it to deliver more of its key, or if a crash would cost the message an
         attempt. Nor may it if the lease is half over, because the lease of a settled message is no longer extended.
         """
-        if work.suspect or not work.refundable:
+        if work.suspect:
             return False
         is_fresh = self._cluster.loop.time() - work.extended_time < self._spec.lease_ms / 2000
         is_within_run = self._has_inbox and work.next_in_run is not None and not work.next_in_run.lost
@@ -291,11 +291,11 @@ class Buffer:
                 await self._received.wait()
             await asyncio.sleep(BUFFERED_S_MAX / 4)
             overdue = self._cluster.loop.time() - BUFFERED_S_MAX
-            if any(work.refundable and work.ready_time <= overdue for work in self.waiting()):
+            if any(work.ready_time <= overdue for work in self.waiting()):
                 # Give up the unused credit first, or the released messages would come straight back.
                 await self.subscription.pause()
                 self._stalled = True
-                passed_over = [work for work in self.waiting() if work.refundable]
+                passed_over = self.waiting()
                 self._turns.pass_over(passed_over)
                 self.release(passed_over)
                 await self.flush(SETTLE_S_MIN)
@@ -307,7 +307,7 @@ class Buffer:
         """Release what waits behind a slow call, if it takes the credit that idle workers need for other keys."""
         slow = [work for work in self.held.values() if work.running and work.ready_time <= overdue]
         for work in slow:
-            if work.refundable and work.credit.is_crowded:
+            if work.credit.is_crowded:
                 self._release_rest(work)
                 self.subscription.update()
 
@@ -335,11 +335,9 @@ class Buffer:
             self._end_run(rest[0])
 
     def _give_back(self, work: Work) -> None:
-        self._batchers[work.shard].release(work.leased, refundable=work.refundable)
+        self._batchers[work.shard].release(work.leased)
         self._forget(work)
-        # Without a refund, the release shortens the lease, which a renewal would undo.
-        if work.refundable:
-            self._keep_until_returned(work)
+        self._keep_until_returned(work)
 
     async def flush(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` until the outcomes were sent."""

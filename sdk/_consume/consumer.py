@@ -26,7 +26,6 @@ from tallymq._consume.leases import Nack, cut_reason
 from tallymq._consume.received import Work
 from tallymq._consume.spec import ConsumerSpec, Outcome
 from tallymq._db.tables import probe
-from tallymq._inbox.bound import Blocked
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Health, Message, Postpone, Reject, RetryLater, RunningHandler
@@ -259,8 +258,7 @@ class Consumer:
             except (NoConnection, RunAlone):
                 raise
             except Postpone as postpone:
-                is_blocked = isinstance(postpone, Blocked)
-                self._buffer.settle(work, Nack(_delay_ms(postpone.delay_s), keeps_attempt=True, is_blocked=is_blocked))
+                self._buffer.settle(work, Nack(_delay_ms(postpone.delay_s), keeps_attempt=True))
             except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
                 await self._fail(worker, work, error)
             else:

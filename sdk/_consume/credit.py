@@ -19,7 +19,7 @@ ORDERED_NODE_RECORDS_MIN = 32
 """Lower than NODE_RECORDS_MIN, because nothing else limits the messages that wait behind their key."""
 RECORDS_PER_WORKER = 4
 KEY_RECORDS_MAX = 16
-"""The shortest run that a consumer with `ordered="key"` asks for. Longer ones need an inbox, and nodes of 0.7.0."""
+"""The shortest run that a consumer with `ordered="key"` asks for. Longer ones need an inbox."""
 RUN_S = 0.25
 """A run has as many messages of one key as a worker gets through in this time."""
 RUN_RECORDS_MAX = 128

@@ -10,10 +10,9 @@ from tallymq._consume.leases import LeaseCalls
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN, MESSAGING
-from tallymq._transport.errors import PERMISSION_DENIED, is_unimplemented
+from tallymq._transport.errors import PERMISSION_DENIED
 from tallymq.exceptions import ConfigurationError, TallyError, refusal_error
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.proto.refusals import Error
 from tallymq.types import Retry
 
 log = logging.getLogger("tallymq")
@@ -25,10 +24,10 @@ JOIN_S_MAX = 10.0
 
 async def join_group(
     cluster: ClusterAccess, spec: ConsumerSpec, calls: LeaseCalls, shards: Sequence[int], deadline: float
-) -> bool:
+) -> None:
     """Store what the consumer asks of its group, by `deadline` (loop time). Raises TallyError.
 
-    Return whether the group's position was fixed on every shard, as `start_at="latest"` needs.
+    Unless the consumer starts at the earliest message, this fixes a new group's position on every shard.
     """
     await _require_grants(cluster, spec, deadline)
     if spec.ordered == "key" and not spec.takes_unordered_topic and spec.topic not in cluster.routes.ordered_by_key:
@@ -38,7 +37,7 @@ async def join_group(
             "since a topic's order cannot be changed.",
         )
     if spec.tags.strip() or spec.where.strip():
-        # A node of the first release would silently ignore a subscription's filter. It rejects this call instead.
+        # The subscription would meet a conflicting filter only in the background, after start() has returned.
         claim = messaging_pb2.ClaimFilterRequest(
             consumer_group=spec.group, topic=spec.topic, tags=spec.tags, where=spec.where
         )
@@ -48,9 +47,10 @@ async def join_group(
     if spec.retry is not None:
         await _put_retry(cluster, spec, spec.retry, deadline)
     if spec.from_start:
-        return False
+        return
+    # A position that is fixed later would skip what is published meanwhile.
     timeout_s = min(JOIN_S_MAX, (deadline - cluster.loop.time()) / 2)
-    return all(await asyncio.gather(*(_fix_position(spec, calls, shard, timeout_s) for shard in set(shards))))
+    await asyncio.gather(*(_fix_position(spec, calls, shard, timeout_s) for shard in set(shards)))
 
 
 async def _require_grants(cluster: ClusterAccess, spec: ConsumerSpec, deadline: float) -> None:
@@ -65,7 +65,7 @@ async def _require_grants(cluster: ClusterAccess, spec: ConsumerSpec, deadline: 
         try:
             reply = await channel.unary(ADMIN + "GetPermission", request, admin_pb2.GetPermissionReply, timeout_s)
         except TallyError:
-            # The node is unreachable, or of the first release.
+            # The node is unreachable.
             return
         if reply.mode != admin_pb2.AUTH_MODE_ENFORCING:
             return
@@ -82,8 +82,6 @@ async def _put_retry(cluster: ClusterAccess, spec: ConsumerSpec, retry: Retry, d
     )
     request = admin_pb2.PutGroupRequest(name=spec.group, topic=spec.topic, settings=settings)
     reply = await cluster.call(ADMIN + "PutGroup", request, admin_pb2.PutGroupReply, deadline - cluster.loop.time())
-    if all(each.topic != spec.topic for each in reply.group.topic_settings) or reply.group_wide:
-        log.warning("Until all nodes are upgraded, retry= of %s applies to every topic of %s", spec.topic, spec.group)
     if reply.HasField("replaced") and _policy(reply.replaced) != _policy(reply.group.settings):
         log.warning(
             "retry= of group %s on %s changed from %s to %s, for all of its consumers",
@@ -98,7 +96,7 @@ def _policy(settings: admin_pb2.GroupSettings) -> str:
     return f'Retry({settings.attempts_max}, "{settings.backoff_ms_min}ms..{settings.backoff_ms_max}ms")'
 
 
-async def _fix_position(spec: ConsumerSpec, calls: LeaseCalls, shard: int, timeout_s: float) -> bool:
+async def _fix_position(spec: ConsumerSpec, calls: LeaseCalls, shard: int, timeout_s: float) -> None:
     request = messaging_pb2.JoinGroupRequest(
         consumer_group=spec.group,
         topic=spec.topic,
@@ -106,21 +104,4 @@ async def _fix_position(spec: ConsumerSpec, calls: LeaseCalls, shard: int, timeo
         start_at=messaging_pb2.START_AT_TIME if spec.start_at_ms else messaging_pb2.START_AT_LATEST,
         start_at_time_ms=spec.start_at_ms,
     )
-    try:
-        await calls.call(shard, "JoinGroup", request, messaging_pb2.JoinGroupReply, timeout_s)
-    except TallyError as error:
-        is_old_node = is_unimplemented(error.__cause__)
-        if spec.start_at_ms and is_old_node:
-            raise refusal_error(Error.UPGRADE_UNFINISHED, "A node does not support a time in start_at=.") from error
-        # A position that is fixed later would skip what is published meanwhile. Only an old node leaves no choice.
-        if not is_old_node:
-            raise
-        log.warning(
-            'If group %s is new, start_at="latest" may miss messages of %s until shard %d serves this consumer: %s',
-            spec.group,
-            spec.topic,
-            shard,
-            error.message,
-        )
-        return False
-    return True
+    await calls.call(shard, "JoinGroup", request, messaging_pb2.JoinGroupReply, timeout_s)

@@ -19,8 +19,6 @@ from tallymq._transport.access import ClusterAccess, LeaderOf
 from tallymq._transport.channel import MESSAGING, Reply
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
-from tallymq.proto.bounds import LEASE_MS_MIN
-from tallymq.proto.refusals import Error
 
 log = logging.getLogger("tallymq")
 
@@ -33,8 +31,6 @@ ACK_INTERVAL_S = 0.05
 """Acknowledgements that nothing waits for are sent at most this often per shard, since each call costs a Raft entry."""
 ACKS_MAX = 1_024
 """This many acknowledgements are sent without waiting for the interval."""
-CANNOT_POSTPONE = "Postponing needs TallyMQ 0.7.0 on every node and gateway, so this message uses an attempt"
-CANNOT_POSTPONE_LOG_INTERVAL_S = 60.0
 
 
 class Leased(NamedTuple):
@@ -54,8 +50,6 @@ class Nack:
     dead_letter: bool = False
     keeps_attempt: bool = False
     """Whether the message is only postponed."""
-    is_blocked: bool = False
-    """Whether it is postponed because another session holds its rows, and not because its handler has asked."""
 
 
 def cut_reason(reason: str) -> str:
@@ -92,7 +86,6 @@ class LeaseCalls:
         self._group = group
         self._topic = topic
         self._cluster = cluster
-        self._next_log_time = 0.0
 
     async def acknowledge(self, shard: int, leased: Sequence[Leased], *, may_linger: bool = False) -> None:
         """Acknowledge messages. With `may_linger`, the leader waits briefly for an entry that can carry them."""
@@ -114,24 +107,10 @@ class LeaseCalls:
             )
             await self.call(shard, "NegativeAcknowledge", request, messaging_pb2.LeaseReply)
 
-    async def postpone(self, shard: int, leased: Sequence[Leased], delay_ms: int, *, is_blocked: bool) -> None:
-        """Return messages for a later delivery with the same attempt.
-
-        An older cluster gets a nack instead. A blocked message must not become a dead letter, so it loses its delay.
-        """
+    async def postpone(self, shard: int, leased: Sequence[Leased], delay_ms: int) -> None:
+        """Return messages for a later delivery with the same attempt."""
         request = messaging_pb2.PostponeRequest(consumer_group=self._group, delay_ms=delay_ms)
-        try:
-            await self._apply(shard, "Postpone", request, leased)
-        except TallyError as error:
-            if error.name != Error.UPGRADE_UNFINISHED:
-                raise
-            if is_blocked:
-                await self.release(shard, leased)
-                return
-            if (now := self._cluster.loop.time()) >= self._next_log_time:
-                self._next_log_time = now + CANNOT_POSTPONE_LOG_INTERVAL_S
-                log.error("%s (topic %s, group %s)", CANNOT_POSTPONE, self._topic, self._group)
-            await self.nack(shard, leased, Nack(delay_ms=delay_ms, reason=CANNOT_POSTPONE))
+        await self._apply(shard, "Postpone", request, leased)
 
     async def release(self, shard: int, leased: Sequence[Leased]) -> None:
         """Return unhandled messages. They are due at once and keep their attempt count."""
@@ -215,7 +194,6 @@ class OutcomeBatcher:
         self._back: dict[Nack, list[Leased]] = {}
         self._postponed: list[Postponement[Leased]] = []
         self._released: list[Leased] = []
-        self._cut_short: list[Leased] = []
         self._confirmations: list[asyncio.Future[bool]] = []
         self._wake = asyncio.Event()
         self._urgent = asyncio.Event()
@@ -232,14 +210,14 @@ class OutcomeBatcher:
         """Queue a nack or a postponement."""
         if outcome.keeps_attempt:
             due_time = asyncio.get_running_loop().time() + outcome.delay_ms / 1000
-            self._postponed.append(Postponement(leased, outcome.delay_ms, due_time, outcome.is_blocked))
+            self._postponed.append(Postponement(leased, outcome.delay_ms, due_time))
         else:
             self._back.setdefault(outcome, []).append(leased)
         self._queued(is_urgent=True)
 
-    def release(self, leased: Leased, *, refundable: bool) -> None:
-        """Queue a release. If the cluster cannot refund the attempt, the lease is cut short instead."""
-        (self._released if refundable else self._cut_short).append(leased)
+    def release(self, leased: Leased) -> None:
+        """Queue a release."""
+        self._released.append(leased)
         self._queued(is_urgent=True)
 
     def _queued(self, *, is_urgent: bool) -> None:
@@ -287,12 +265,8 @@ class OutcomeBatcher:
         for outcome, leased in sorted(nacked.items(), key=lambda item: not item[0].dead_letter):
             await self._calls.nack(self._shard, leased, outcome)
         loop = asyncio.get_running_loop()
-        for is_blocked in (False, True):
-            for group in by_due_time((each for each in postponed if each.is_blocked == is_blocked), loop.time()):
-                delay_ms = delay_ms_of(group, loop.time())
-                await self._calls.postpone(
-                    self._shard, [each.leased for each in group], delay_ms, is_blocked=is_blocked
-                )
+        for group in by_due_time(postponed, loop.time()):
+            await self._calls.postpone(self._shard, [each.leased for each in group], delay_ms_of(group, loop.time()))
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
@@ -313,7 +287,6 @@ class OutcomeBatcher:
             back, self._back = self._back, {}
             postponed, self._postponed = self._postponed, []
             released, self._released = self._released, []
-            cut_short, self._cut_short = self._cut_short, []
             confirmations, self._confirmations = self._confirmations, []
             is_reported = True
             try:
@@ -324,14 +297,12 @@ class OutcomeBatcher:
                 await self._send_back(back, postponed)
                 if released:
                     await self._calls.release(self._shard, released)
-                if cut_short:
-                    await self._calls.extend(self._shard, cut_short, LEASE_MS_MIN)
             except TallyError as error:
                 log.warning("Could not report outcomes, so the messages will be delivered again: %s", error)
                 is_reported = False
-            if returned := [*chain(*back.values()), *(each.leased for each in postponed), *released, *cut_short]:
+            if returned := [*chain(*back.values()), *(each.leased for each in postponed), *released]:
                 self._on_returned(returned)
             for confirmation in confirmations:
                 confirmation.set_result(is_reported)
-            if not (self._done or self._back or self._postponed or self._released or self._cut_short):
+            if not (self._done or self._back or self._postponed or self._released):
                 self._idle.set()

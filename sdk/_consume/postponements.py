@@ -20,8 +20,6 @@ class Postponement(NamedTuple, Generic[Delivery]):
     delay_ms: int
     due_time: float
     """In loop time."""
-    is_blocked: bool = False
-    """See `Nack.is_blocked`."""
 
     def latest_time(self, now: float) -> float:
         """Return the latest due time that the message may be given.

@@ -74,8 +74,6 @@ class Work:
     """The loop time since which the message has waited only for a free worker."""
     compressed: messaging_pb2.Record | None = None
     """The record, if its body is compressed. It is decompressed just before the handler runs, to keep buffers small."""
-    refundable: bool = False
-    """Whether releasing the message refunds its attempt. False while the cluster has a node of the first release."""
     suspect: bool = False
     running: bool = False
     lost: bool = False

@@ -6,6 +6,7 @@ producer group work at a time. The table of the leases keeps its released name, 
 - `fallback` decides when a transaction uses the outbox instead of half messages, and `rows` writes to the table.
 - `shipper` is the loop. `schedule` has the pauses between its rounds, and `pacing` the length of one under load.
 - Each round takes the lease (`leaseholder`, with the SQL in `leases`) and finds rows (`reading`). It publishes them
-  through `shipping`, or through `halves` while a node is too old for that.
+  through `shipping`.
+- `legacy_rows` settles the rows that an earlier release has sent as half messages.
 - `other_groups` finds the rows that a renamed service has left behind.
 """

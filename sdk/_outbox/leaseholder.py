@@ -10,19 +10,17 @@ import secrets
 from tallymq._db.background_sql import BackgroundSql
 from tallymq._outbox import leases
 from tallymq._outbox.leases import Round
-from tallymq._outbox.shipping import Support, Tenure
+from tallymq._outbox.shipping import Tenure
 from tallymq._produce.engine import Engine
 
 
 class LeaseState(enum.Enum):
-    """What a shipper knows of the lease. `claim` leads from UNCLAIMED to the next four, and `release` leads back."""
+    """What a shipper knows of the lease. `claim` leads from UNCLAIMED to the next three, and `release` leads back."""
 
     UNCLAIMED = enum.auto()
     """The shipper ships no rows. The database may still name it as the owner, until a claim finds nothing to do."""
     HELD_ELSEWHERE = enum.auto()
     """The last claim found work, and another shipper's lease."""
-    SHIPPING_HALVES = enum.auto()
-    """The rows of the last claim go out as half messages. The lease is renewed, and the next round claims it anew."""
     UNLOCKING = enum.auto()
     """The last claim inherited a locked lease, with nothing to ship. Its tenure exists only to be released."""
     PUBLISHING = enum.auto()
@@ -43,13 +41,11 @@ class Leaseholder:
         self._background_sql = background_sql
         self._group = group
         self._owner = secrets.token_hex(16)
-        self.support = Support(engine)
-        """Decides whether a claim of rows leads to PUBLISHING or to SHIPPING_HALVES."""
         self.state = LeaseState.UNCLAIMED
         self.tenure: Tenure | None = None
         """Set in PUBLISHING and UNLOCKING, and in no other state."""
         self._renewing: asyncio.Task[None] | None = None
-        """Set in SHIPPING_HALVES, PUBLISHING and ADVANCING, and in no other state."""
+        """Set in PUBLISHING and ADVANCING, and in no other state."""
 
     @property
     def has_work(self) -> bool:
@@ -63,9 +59,8 @@ class Leaseholder:
     async def claim(self, skipped: frozenset[str], holding: frozenset[str]) -> Round | None:
         """Try to take the lease, and return the result of `leases.claim`. After an error the state is UNCLAIMED."""
         assert self.state is LeaseState.UNCLAIMED
-        publishes = self.support.is_known
         found = await self._background_sql.run_in_time(
-            lambda dialect: leases.claim(dialect, self._group, self._owner, skipped, holding, publishes)
+            lambda dialect: leases.claim(dialect, self._group, self._owner, skipped, holding)
         )
         if found is None:
             return None
@@ -74,7 +69,7 @@ class Leaseholder:
         if found is leases.HELD_ELSEWHERE:
             self.state = LeaseState.HELD_ELSEWHERE
         elif found.rows or found.unfenced - skipped:
-            self.state = LeaseState.PUBLISHING if found.source else LeaseState.SHIPPING_HALVES
+            self.state = LeaseState.PUBLISHING
             self._renewing = asyncio.create_task(self._renew())
         elif found.source:
             self.state = LeaseState.UNLOCKING

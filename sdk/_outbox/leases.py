@@ -6,16 +6,14 @@ COMMIT proves that the shipper has not been superseded, that it has read the pri
 both the deletion and the rows.
 
 A group has two rows in `tallymq_relay`, which every release has created:
-    - The lease row, under the group's name. Its token is the fencing token for shipments of half messages. The token is
-      LOCKED for as long as any waiting row may already have been published.
+    - The lease row, under the group's name. Its token is LOCKED for as long as any waiting row may already have been
+      published. Otherwise each claim raises it, which fences a shipper that sends half messages (see `legacy_rows`).
     - The source row, under a name that no group can have. The source is this outbox as the shards know it. The row's
       token is the fencing token for publishes, and its `until_ms` holds the source's id. Half of that id is random, and
       half is a hash of the database, so that a copy of the database does not overwrite what shards remember of the
       original.
 
-LOCKED is the highest possible token. Shippers before 0.3.0 would send published rows again, but they cannot raise that
-token. The lock also needs no new column, so it works on tables that were not migrated. Clocks decide only when another
-shipper tries to take over.
+Clocks decide only when another shipper tries to take over.
 """
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"
@@ -37,11 +35,9 @@ from tallymq.databases import schema
 LEASE_MS = 5_000
 """The lease duration, by the database's clock. An early takeover wastes a shipment but loses no message."""
 LEASE_MS_MAX = 60_000
-"""A lease that lasts longer than this came from a wrong clock, and is ignored. Released clients take 30 s leases."""
+"""A lease that lasts longer than this came from a wrong clock, and is ignored."""
 LOCKED = 2**63 - 1
-"""The highest possible token, which locks out shippers before 0.3.0. They would send published rows again, but they
-cannot raise this token. On SQLite the raised token becomes a float, with which they cannot record a shipment.
-"""
+"""The highest possible token. Stored data: every release since 0.3.0 marks a locked lease with it."""
 
 _HELD = "producer_group = ? AND owner = ? AND token = ?"
 
@@ -58,7 +54,7 @@ class Round:
     topics: Mapping[str, Collection[str]] = field(default_factory=dict)
     """The topics of each shipped transaction."""
     source: bytes = b""
-    """The source id under which to publish the rows. Empty if they are shipped as half messages."""
+    """The source id under which to publish the rows. Empty if the claim has not locked the lease."""
     unfenced: frozenset[str] = frozenset()
     """The topics whose waiting rows an earlier shipper may have published. Each must be taken over with `Tenure.fence`
     before its rows are shipped.
@@ -88,7 +84,6 @@ def claim(
     owner: str,
     held_back: Collection[str] = (),
     holding: Collection[str] = (),
-    publishes: bool = False,
 ) -> Generator[Statement, Rows, Round | None]:
     """Take a group's lease and read its next work, leaving out the topics in `held_back`.
 
@@ -119,7 +114,7 @@ def claim(
         found = replace((yield from _take_source(dialect, found)), unfenced=(yield from reading.topics(group)))
     if not shipped:
         found = replace(found, rows=(yield from reading.oldest(dialect, group, held_back, holding)))
-    if found.rows and publishes and not found.source:
+    if found.rows and not found.source:
         yield Statement(f"UPDATE tallymq_relay SET token = {LOCKED} WHERE producer_group = ?", [group])
         found = yield from _take_source(dialect, found)
     if found.source:
@@ -131,7 +126,7 @@ def claim(
 def advance(
     dialect: str, last: Round, published: Published, held_back: Collection[str] = (), holding: Collection[str] = ()
 ) -> Generator[Statement, Rows, Round | None]:
-    """Run the next round of a shipper that publishes. Return None, with no change, if the shipper was superseded."""
+    """Run a shipper's next round. Return None, with no change, if the shipper was superseded."""
     if not (token := (yield from _finish(dialect, last, published))):
         return None
     if published.fenced:
@@ -142,7 +137,7 @@ def advance(
 
 
 def release(dialect: str, last: Round, published: Published, *, has_doubt: bool) -> Plain:
-    """End the rounds of a shipper that publishes. The lease stays locked if a waiting row may have been published."""
+    """End a shipper's rounds. The lease stays locked if a waiting row may have been published."""
     if token := (yield from _finish(dialect, last, published, is_last=True)):
         if not has_doubt and last.unfenced <= published.fenced:
             yield Statement("UPDATE tallymq_relay SET token = ? WHERE producer_group = ?", [token, last.group])
@@ -161,11 +156,10 @@ def leave(group: str, owner: str) -> Plain:
     yield Statement(sql, [group, owner])
 
 
-def raise_token(held: Round, token: int) -> Generator[Statement, Rows, bool]:
+def _raise_token(held: Round, token: int) -> Generator[Statement, Rows, bool]:
     """Replace the fencing token of a round. Return False if its shipper was superseded."""
-    name = _source_row(held.group) if held.source else held.group
     sql = f"UPDATE tallymq_relay SET token = ? WHERE {_HELD}"
-    return (yield Statement(sql, [token, name, held.owner, held.token])).count == 1
+    return (yield Statement(sql, [token, _source_row(held.group), held.owner, held.token])).count == 1
 
 
 def _finish(
@@ -177,7 +171,7 @@ def _finish(
         # Lock the lease row before the source row, in the same order as `claim`.
         yield Statement("UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = ?", [last.group])
     token = max(last.token + 1, published.token_min)
-    if not (yield from raise_token(last, token)):
+    if not (yield from _raise_token(last, token)):
         yield Statement("ROLLBACK")
         return 0
     yield from rows.delete(dialect, [*published.numbers, *(yield from rows.named(published.names))])

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Generator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from tallymq._base.records import Outgoing
 from tallymq._db.steps import (
@@ -65,31 +65,52 @@ _KEYS = (
 )
 """For each key: a checksum of the group's waiting rows, the first row of another group, and the first rejected row.
 
-A row that was rejected as a half message keeps its transaction id when it is retried. It counts as rejected until that
-transaction is settled.
+Stored data: a row that was rejected as a half message keeps its transaction id when it is retried. It counts as
+rejected until that transaction is settled.
 """
+
+
+class _Candidate(NamedTuple):
+    """A waiting row, with the columns of `_PAGE`."""
+
+    row_id: int
+    size: int
+    key_hash: int
+    topic: str
+    key: bytes
+    delivery_time_ms: int
+    record: Any
+    """None if it is larger than INLINE_BYTES_MAX."""
+
+
+def _candidates(found: Rows) -> list[_Candidate]:
+    page: Sequence[Sequence[Any]] = found.rows
+    return [
+        _Candidate(int(row_id), int(size), int(key_hash), text(topic), bytes(key), int(time_ms), record)
+        for row_id, size, key_hash, topic, key, time_ms, record in page
+    ]
 
 
 def oldest(
     dialect: str, group: str, held_back: Collection[str], holding: Collection[str]
 ) -> Generator[Statement, Rows, list[Row]]:
     """Return the oldest rows that fit one shipment."""
-    chosen: list[Sequence[Any]] = []
+    chosen: list[_Candidate] = []
     size = 0
     free, passing = yield from _free(dialect, group, held_back, holding)
     for row in free:
-        size += int(row[1])
+        size += row.size
         if chosen and size > BYTES_MAX:
             break
         chosen.append(row)
-    records = {int(row[0]): row[-1] for row in chosen}
+    records = {row.row_id: row.record for row in chosen}
     for chunk, marks in chunks([row_id for row_id, record in records.items() if record is None]):
         found = yield Statement(f"SELECT row_id, record FROM tallymq_outbox WHERE row_id IN ({marks})", chunk)
         records |= {number(row_id): record for row_id, record in found.rows}
     return [
-        Row(int(row_id), Outgoing(text(topic), bytes(key), bytes(record), int(time_ms)), int(key_hash) in passing)
-        for row_id, _size, key_hash, topic, key, time_ms, _record in chosen
-        if (record := records[int(row_id)]) is not None
+        Row(row.row_id, Outgoing(row.topic, row.key, bytes(record), row.delivery_time_ms), row.key_hash in passing)
+        for row in chosen
+        if (record := records[row.row_id]) is not None
     ]
 
 
@@ -165,7 +186,7 @@ def not_held(holding: Collection[str]) -> str:
 
 def _page(
     dialect: str, group: str, held_back: Collection[str], after: int, blocked: Sequence[int]
-) -> Generator[Statement, Rows, Sequence[Sequence[Any]]]:
+) -> Generator[Statement, Rows, list[_Candidate]]:
     """Return the oldest rows after `after`, without held-back topics and blocked keys."""
     waiting = WAITING + (f" AND key_hash NOT IN ({', '.join('?' * len(blocked))})" if blocked else "")
     values = [group, after, *blocked]
@@ -173,9 +194,10 @@ def _page(
         # Without the hint, MySQL scans in primary key order, through all rejected rows.
         hint = " FORCE INDEX (tallymq_outbox_group)" if dialect == "mysql" else ""
         found = yield Statement(f"{_PAGE}{hint} {waiting} ORDER BY row_id LIMIT ?", [*values, ROWS_MAX])
-        return found.rows
-    rows: list[Sequence[Any]] = []
-    topic, before = "", _NUMBER_MAX
+        return _candidates(found)
+    rows: list[_Candidate] = []
+    topic = ""
+    before = _NUMBER_MAX
     # Read at most a page per topic, and nothing of held-back topics, which may be most of the table.
     while (found := (yield Statement(_NEXT_TOPIC, [group, topic]))).rows:
         topic = text(found.rows[0][0])
@@ -183,36 +205,36 @@ def _page(
             sql = f"{_PAGE} {waiting} AND row_id < ? AND topic = ? ORDER BY row_id LIMIT ?"
             found = yield Statement(sql, [*values, before, topic, ROWS_MAX])
             if found.rows:
-                rows = sorted([*rows, *found.rows], key=lambda row: number(row[0]))[:ROWS_MAX]
+                rows = sorted([*rows, *_candidates(found)], key=lambda row: row.row_id)[:ROWS_MAX]
             if len(rows) == ROWS_MAX:
                 # There may be thousands of topics. From the remaining topics, only older rows matter.
-                before = number(rows[-1][0])
+                before = rows[-1].row_id
     return rows
 
 
-def _is_whole_table(page: Sequence[Sequence[Any]]) -> Generator[Statement, Rows, bool]:
+def _is_whole_table(page: Sequence[_Candidate]) -> Generator[Statement, Rows, bool]:
     """Return whether the table has no other rows up to the end of the page. That is cheaper than a query by keys."""
-    ids = [int(row[0]) for row in page]
+    ids = [row.row_id for row in page]
     ((count, checksum),) = (yield Statement(_UP_TO, [ids[-1], len(ids) + 1])).rows
     return (number(count), number(checksum or 0)) == (len(ids), sum(ids))
 
 
 def _free(
     dialect: str, group: str, held_back: Collection[str], holding: Collection[str]
-) -> Generator[Statement, Rows, tuple[Sequence[Sequence[Any]], set[int]]]:
+) -> Generator[Statement, Rows, tuple[list[_Candidate], set[int]]]:
     """Return the oldest rows that no blocking row of the same key precedes, and the keys that pass a rejected row."""
-    free: list[Sequence[Any]] = []
+    free: list[_Candidate] = []
     first_blocking: dict[int, int] = {}
     checksums = Counter[int]()
     passing: set[int] = set()
     last = 0
     while page := (yield from _page(dialect, group, held_back, last, list(first_blocking)[: schema.IDS_MAX])):
-        topic_of = {key: text(row[3]) for row in page if (key := int(row[2])) and key not in first_blocking}
+        topic_of = {row.key_hash: row.topic for row in page if row.key_hash and row.key_hash not in first_blocking}
         if not last and (not topic_of or (yield from _is_whole_table(page))):
             return page, passing
-        last = int(page[-1][0])
+        last = page[-1].row_id
         for row in page:
-            checksums[int(row[2])] += int(row[0])
+            checksums[row.key_hash] += row.row_id
         for chunk, marks in chunks(sorted(topic_of)):
             found = yield Statement(_KEYS.format(marks), [group, group, *chunk, last])
             for key_hash, checksum, foreign_id, rejected_id in found.rows:
@@ -224,7 +246,7 @@ def _free(
                     first_blocking[key] = min(ids)
                 if rejected_id is not None and topic_of[key] not in holding:
                     passing.add(key)
-        free += [row for row in page if int(row[0]) <= first_blocking.get(int(row[2]), last)]
+        free += [row for row in page if row.row_id <= first_blocking.get(row.key_hash, last)]
         # Read another page if few rows are unblocked. Tiny shipments would be too slow.
         if len(page) < ROWS_MAX or len(free) >= ROWS_MAX // 2:
             break

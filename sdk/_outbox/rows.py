@@ -38,7 +38,7 @@ INSERT_BYTES_MAX = 1024 * 1024
 
 WAITING = "WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND row_id > ?"
 _COLUMNS = "producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, created_ms"
-"""The columns to insert. They include `txn_id`, which has no default in older tables: queries would miss a NULL."""
+"""The columns to insert. Stored data: `txn_id` has no default in older tables, and queries would miss a NULL."""
 _NAME = struct.Struct(">qQ")
 
 
@@ -222,7 +222,7 @@ def retry_topic(dialect: str, group: str, topic: str, reason: str) -> Plain:
 def probe_outbox(dialect: str, group: str) -> Plain:
     """Query the tables, so that the driver raises if one is missing.
 
-    Also repair the rows that older clients left with a NULL `txn_id`.
+    Stored data: also repair the rows that older clients left with a NULL `txn_id`.
     """
     yield Statement("SELECT token FROM tallymq_relay WHERE producer_group = ?", [""])
     yield from require_all_rows(dialect, "tallymq_outbox", allow_filter=True)

@@ -29,12 +29,12 @@ from tallymq._db.steps import now_ms
 from tallymq._db.tables import is_refusal
 from tallymq._outbox import other_groups, reading, rows, schedule
 from tallymq._outbox.fallback import Outbox, holding_topics, may_hold_keys, refresh_order
-from tallymq._outbox.halves import SKIP_S, HalfShipper, ShipperRuntime
 from tallymq._outbox.leaseholder import Leaseholder, LeaseState
 from tallymq._outbox.leases import Round
+from tallymq._outbox.legacy_rows import SKIP_S, LegacyRows
 from tallymq._outbox.rows import Row
 from tallymq._outbox.schedule import Pause, Schedule
-from tallymq._outbox.shipping import SUPERSEDED, UNSUPPORTED
+from tallymq._outbox.shipping import SUPERSEDED
 from tallymq._produce.engine import Engine
 from tallymq._transactions.cross_shard import RETRIED
 from tallymq._transactions.markers import MarkerCleaner
@@ -105,7 +105,6 @@ class Shipper:
         engine: Engine,
         background_sql: BackgroundSql,
         outbox: Outbox,
-        halves: ShipperRuntime,
         cleaner: MarkerCleaner,
     ) -> None:
         self._engine = engine
@@ -140,7 +139,7 @@ class Shipper:
         """Topics that exist now, and may have rows that were rejected before they did."""
         self._skipped_until: dict[str, float] = {}
         """Skipped topics, each with the loop time at which it is tried again."""
-        self._halves = HalfShipper(engine, background_sql, halves, cleaner, self._skipped_until)
+        self._legacy_rows = LegacyRows(engine, background_sql, cleaner, self._skipped_until)
 
         self._failed = False
         """Whether the last shipment failed at the broker, perhaps on only one of its shards."""
@@ -348,9 +347,9 @@ class Shipper:
         skipped = held_back.union(self._skipped_until)
         found = await self._next_round(skipped, is_woken)
         if found is not None and found.shipped:
-            await self._halves.settle(found)
+            await self._legacy_rows.settle(found)
             return True
-        self._halves.note_settled()
+        self._legacy_rows.note_settled()
         if found is not None and (unfenced := found.unfenced - skipped):
             await complete_all(map(self._fence, islice(unfenced, TOPICS_AT_ONCE)))
             return True
@@ -385,13 +384,11 @@ class Shipper:
         """Ship a round's rows, or learn what the next round needs to ship them. Return whether to continue at once."""
         chosen = found.rows[: self._rows_max]
         tenure = self._lease.tenure
+        assert tenure is not None
         loop = self._engine.loop
         if not await self._is_ready(chosen, routes):
             return True
-        if tenure is None:
-            failures = await self._halves.ship(found, chosen, STORE_S)
-        else:
-            failures = await tenure.ship(chosen, routes, loop.time() + STORE_S)
+        failures = await tenure.ship(chosen, routes, loop.time() + STORE_S)
         for failure in failures:
             await self._on_failure(*failure)
         if failures:
@@ -404,8 +401,6 @@ class Shipper:
         if has_more or held_back or not self._linger_s:
             return True
         self._schedule.note_shipment(loop.time(), len(chosen), time.process_time() - cpu_s)
-        if tenure is None:
-            self._schedule.wake_up.set()
         return False
 
     async def _is_ready(self, chosen: Sequence[Row], routes: Collection[str]) -> bool:
@@ -418,9 +413,6 @@ class Shipper:
             await refresh_order(self._engine, passing, STORE_S)
             if any(may_hold_keys(self._engine, each) for each in passing):
                 return False
-        if self._lease.state is LeaseState.SHIPPING_HALVES and await self._lease.support.ask(STORE_S / 3):
-            # The next claim begins a tenure, which publishes these rows.
-            return False
         return not missing
 
     async def _find_route(self, topic: str) -> None:
@@ -464,24 +456,19 @@ class Shipper:
     async def _on_failure(self, failed: Sequence[Row], error: TallyError) -> None:
         """Halve the size of shipments, and set a row aside once it is rejected alone. Raise if no row is at fault."""
         topic = failed[0].outgoing.topic
-        is_publishing = self._lease.state is LeaseState.PUBLISHING
-        if isinstance(error, Refused) and (error.topic or (is_publishing and error.retry_after_s)):
-            # The topic is paused, throttled or shed. A shipment of half messages waits in the client for such a topic,
-            # so it is tried less often.
-            self._skip(error.topic or topic, error, max(RETRY_S if is_publishing else SKIP_S, error.retry_after_s))
+        if isinstance(error, Refused) and (error.topic or error.retry_after_s):
+            # The topic is paused, throttled or shed.
+            self._skip(error.topic or topic, error, max(RETRY_S, error.retry_after_s))
             return
         if error.name in SUPERSEDED:
             return
-        if is_publishing and error.name in UNSUPPORTED:
-            self._lease.support.deny()
-            raise error
         if isinstance(error, UnknownTopic) or error.name in RETRIED:
             for row in failed:
                 self._engine.routes.forget_topic(row.outgoing.topic)
             await asyncio.sleep(jitter(RETRY_S))
             return
         self._rows_max = max(1, min(self._rows_max, len(failed) // 2))
-        if error.retryable or not error.definite or error.name == UNAUTHENTICATED:
+        if error.retryable or not error.definite or error.name in (UNAUTHENTICATED, Error.UPGRADE_UNFINISHED):
             raise error
         if len(failed) == 1:
             log.error("A message of topic %s stays in the outbox because it was refused: %s", topic, error)

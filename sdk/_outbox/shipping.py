@@ -35,9 +35,6 @@ from tallymq.proto.refusals import Error
 
 SUPERSEDED = frozenset((Error.SHIPMENT_FENCED, Error.SHIPMENT_TOO_LARGE))
 """Errors that mean that another shipper has used a higher fencing token, or the same token."""
-UNSUPPORTED = frozenset((Error.UPGRADE_UNFINISHED, Error.WRONG_BATCH_COUNT))
-UNSUPPORTED_S = 60.0
-"""How long a shipper uses half messages after it has found a server that does not support shipments."""
 LEAP = 1 << 20
 """If a shard knows a higher token than the database, the next token exceeds the shard's by this much. The shipper of a
 copy of the database may still be raising the shard's token.
@@ -49,30 +46,6 @@ class Failure(NamedTuple):
 
     rows: Sequence[Row]
     error: TallyError
-
-
-class Support:
-    """Knows whether the cluster accepts shipments."""
-
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine
-        self._ask_time = 0.0
-        self.is_known = False
-
-    async def ask(self, timeout_s: float) -> bool:
-        """Return whether the cluster accepts shipments. Return False if that cannot be found out now."""
-        if self._engine.loop.time() >= self._ask_time:
-            request, reply = messaging_pb2.EnableShipmentsRequest(), messaging_pb2.EnableShipmentsReply
-            try:
-                await self._engine.cluster.call(MESSAGING + "EnableShipments", request, reply, timeout_s)
-                self.is_known = True
-            except TallyError as error:
-                self.deny(3 * timeout_s if error.retryable else UNSUPPORTED_S)
-        return self.is_known
-
-    def deny(self, for_s: float = UNSUPPORTED_S) -> None:
-        """Record that a server does not accept shipments, and do not ask again for `for_s`."""
-        self.is_known, self._ask_time = False, self._engine.loop.time() + for_s
 
 
 class Tenure:

@@ -77,7 +77,6 @@ def _settle_idempotent(frame: Frame, reply: messaging_pb2.PublishReply) -> None:
 
 
 def _settle_prepare(frame: Frame, reply: messaging_pb2.PrepareReply) -> None:
-    frame.understood = frame.cross_shard is None or reply.joint
     for items, half in zip(frame.batches, reply.batches, strict=True):
         for item in items:
             item.handle = HalfHandle(

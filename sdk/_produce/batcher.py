@@ -135,8 +135,6 @@ class Frame:
         self.wait: Wait | None = None
         """The frame's pending wait: for its next retry or, while it is unanswered, for a new leader."""
         self.cross_shard: CrossShardRole | None = None
-        self.understood = True
-        """False if an older node stored the frame and ignored `cross_shard`."""
         self.shipment: frames_pb2.Shipment | None = None
 
     @property

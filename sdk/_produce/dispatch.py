@@ -169,8 +169,6 @@ class Dispatcher:
 
     def _on_error(self, frame: Frame, rejection: messaging_pb2.Refusal) -> None:
         error = error_of_refusal(rejection)
-        if frame.kind == "idempotent" and rejection.name == Error.WRONG_BATCH_COUNT:
-            error = refusal_error(Error.UPGRADE_UNFINISHED, f"{frame.address} does not support request_id.")
         self._routes.clock.reported(rejection.time_ms, by_leader=True)
         frame.maybe_stored |= not rejection.definite
         if rejection.name == Error.NOT_LEADER:

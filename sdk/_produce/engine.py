@@ -323,13 +323,8 @@ class Engine:
         item.outgoing = outgoing
         return self._choose_queue(item, shards), item
 
-    async def send_cross_shard(
-        self, shard: int, items: list[Item], cross_shard: CrossShardRole
-    ) -> tuple[list[HalfHandle], bool]:
-        """Send items of one shard as their own frame of a cross-shard transaction. Raises TallyError.
-
-        Return their handles, and whether the node supports cross-shard transactions.
-        """
+    async def send_cross_shard(self, shard: int, items: list[Item], cross_shard: CrossShardRole) -> list[HalfHandle]:
+        """Send items of one shard as their own frame of a cross-shard transaction. Raises TallyError."""
         self._check_open()
         size = sum(item.size for item in items)
         if self._held_items >= HELD_ITEMS_MAX or self._held_bytes + size > HELD_BYTES_MAX:
@@ -348,7 +343,7 @@ class Engine:
             self._held_items -= len(items)
             self._held_bytes -= size
             self._wake_waiter()
-        return handles, frame.understood
+        return handles
 
     async def ship(self, shard: int, items: list[Item], shipment: frames_pb2.Shipment) -> None:
         """Publish an outbox shipment as a frame of its own. The outbox shipper bounds its size. Raises TallyError."""

@@ -309,7 +309,3 @@ def _order(dialect: str, table: Table, mapped: Mapping[str, Column], columns: Se
             "and messages whose order does not matter.",
         )
     return quoted(dialect, chosen.name)
-
-
-Layout = TableLayout
-"""The name in releases up to 0.7.0."""

@@ -226,9 +226,6 @@ class ClientDatabases(ABC):
             raise _not_bound(session)
         return binding.delivery_path_of(session)
 
-    way = delivery_path
-    """The earlier name of `delivery_path`."""
-
 
 def _not_bound(session: object) -> ConfigurationError:
     return ConfigurationError(

@@ -81,11 +81,6 @@ class BaseTransaction(Forkable):
         """After the block: how the messages were sent. None if there were none, or they were not stored."""
         return self._work.delivery_path
 
-    @property
-    def way(self) -> DeliveryPath | None:
-        """The earlier name of `delivery_path`."""
-        return self.delivery_path
-
     def _require_open(self) -> None:
         self._check_process()
         if not self._open:

@@ -155,7 +155,7 @@ class Runtime:
             # In outbox mode the shipper is always at work, and no transaction waits for the reader's kept connection,
             # so the shipper uses that connection.
             background_sql = self._reader if registry.settings.mode == "outbox" else self._background_sql
-            self._shipper = Shipper(self.engine, background_sql, self._outbox, self, self._cleaner)
+            self._shipper = Shipper(self.engine, background_sql, self._outbox, self._cleaner)
         self._checks: Checks | None = None
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
@@ -389,9 +389,9 @@ class Runtime:
     ) -> None:
         """Store the half messages of one database transaction, as one broker transaction.
 
-        Each handle that needs a decision is added to `opened` as it is stored. With `independent_halves`, or if some
-        node does not support cross-shard transactions, each half message is its own transaction. They still share one
-        outcome, since their markers are written in one database transaction.
+        Each handle that needs a decision is added to `opened` as it is stored. With `independent_halves`, each half
+        message is its own transaction. They still share one outcome, since their markers are written in one database
+        transaction.
 
         Raises Deferred if the messages must go to the outbox. The caller then rolls back what is in `opened`.
         """
@@ -449,11 +449,8 @@ class Runtime:
         async def prepare(number: int, each: Outgoing) -> None:
             opened[number] = await self.engine.prepare(self._mark(each), deadline, claim)
 
-        cross_shard = None
         if self._needs_coordinator(outgoing):
-            cross_shard = await self._cross_shard.prepare(outgoing, deadline, claim)
-        if cross_shard is not None:
-            opened[0] = cross_shard
+            opened[0] = await self._cross_shard.prepare(outgoing, deadline, claim)
         elif len(outgoing) == 1:
             await prepare(0, outgoing[0])
         else:

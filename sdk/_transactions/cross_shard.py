@@ -22,8 +22,6 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import Error
 from tallymq.types import jitter
 
-UNSUPPORTED_S = 60.0
-"""How long to avoid cross-shard transactions after finding a node that does not support them."""
 PARTICIPANTS_MAX = 1_024
 """The broker's limit on half batches outside the coordinator frame."""
 COST_MAX = 16_384
@@ -36,29 +34,20 @@ RETRIED = STALE_ROUTE | {Error.FENCED, Error.DEADLINE_PASSED, Error.DEADLINE_TOO
 """Errors after which the whole transaction is retried under a new identity."""
 
 
-class UnsupportedError(Exception):
-    """A node runs a version without cross-shard transactions."""
-
-
 class CrossShardPreparer:
     """Prepares cross-shard transactions on the engine's loop. `mark` transforms the message that checks will see."""
 
     def __init__(self, engine: Engine, mark: Callable[[Outgoing], Outgoing] | None = None) -> None:
         self._engine = engine
         self._mark = mark
-        self._unsupported_until = 0.0
 
-    async def prepare(
-        self, outgoing: Sequence[Outgoing], deadline: float, claim: Claim | None = None
-    ) -> HalfHandle | None:
-        """Store the messages as one transaction and return its handle, or None if the cluster does not support that.
+    async def prepare(self, outgoing: Sequence[Outgoing], deadline: float, claim: Claim | None = None) -> HalfHandle:
+        """Store the messages as one transaction and return its handle.
 
         The transaction counts as open, for checks, from before its coordinator frame is sent. `deadline` is in loop
         time and covers all frames. Raises TallyError; TooManyItems is raised before anything is sent.
         """
         loop = self._engine.loop
-        if loop.time() < self._unsupported_until:
-            return None
         if len(outgoing) + HALF_COST * PARTICIPANTS_MAX > COST_MAX:
             # `_check_cost` must not refuse the transaction by a route that is out of date.
             for topic in {each.topic for each in outgoing}:
@@ -66,10 +55,7 @@ class CrossShardPreparer:
         while True:
             try:
                 return await self._attempt_in_task(outgoing, deadline, claim)
-            except (UnsupportedError, TallyError) as error:
-                if isinstance(error, UnsupportedError) or error.name == Error.JOINT_UNSUPPORTED:
-                    self._unsupported_until = loop.time() + UNSUPPORTED_S
-                    return None
+            except TallyError as error:
                 if error.name not in RETRIED or loop.time() + RETRY_S >= deadline:
                     raise
                 if error.name in STALE_ROUTE:
@@ -124,8 +110,7 @@ class CrossShardPreparer:
         last[0].open_ids = open_ids
         if self._mark is not None:
             last[0].outgoing = self._mark(last[0].outgoing)
-        stored, is_supported = await engine.send_cross_shard(home, last, replace(whole, participants=_listed(handles)))
-        _require_support(engine, stored, is_supported=is_supported)
+        stored = await engine.send_cross_shard(home, last, replace(whole, participants=_listed(handles)))
         if handles and stored[0].shard != home:
             # The topic was recreated on another shard, so the participants name the wrong coordinator shard.
             engine.decide_soon(stored[:1], commit=False)
@@ -138,9 +123,7 @@ class CrossShardPreparer:
         async def store(shard: int) -> list[HalfHandle]:
             found: list[HalfHandle] = []
             for items in frames[shard]:
-                stored, is_supported = await self._engine.send_cross_shard(shard, items, part)
-                _require_support(self._engine, stored, is_supported=is_supported)
-                found += stored
+                found += await self._engine.send_cross_shard(shard, items, part)
             return found
 
         results = await asyncio.gather(*(store(shard) for shard in frames), return_exceptions=True)
@@ -164,13 +147,6 @@ def may_pass_delayed(outgoing: Sequence[Outgoing]) -> bool:
         if each.key and each.delivery_time_ms:
             delayed_keys.add((each.topic, each.key))
     return False
-
-
-def _require_support(engine: Engine, stored: list[HalfHandle], *, is_supported: bool) -> None:
-    """Roll back and raise UnsupportedError if an older node stored the frame as independent transactions."""
-    if not is_supported:
-        engine.decide_soon(stored, commit=False)
-        raise UnsupportedError
 
 
 def _check_count(parts: dict[int, list[list[Item]]]) -> None:

@@ -12,10 +12,10 @@ from tallymq._base.mailbox import Mailbox
 from tallymq._base.settings import Settings
 from tallymq._transport.attempts import Attempts
 from tallymq._transport.channel import Channels, Reply
-from tallymq._transport.errors import is_unimplemented
+from tallymq._transport.errors import is_unimplemented, too_old
 from tallymq._transport.leaders import Leaders
 from tallymq._transport.routes import BeforeLookup, Routes
-from tallymq.exceptions import OutcomeUnknown, Refused, TallyError, Unavailable, refusal_error
+from tallymq.exceptions import OutcomeUnknown, Refused, TallyError, Unavailable
 from tallymq.proto.refusals import Error
 
 ANSWER_S_MIN = 0.1
@@ -78,7 +78,7 @@ class ClusterAccess:
             except TallyError as error:
                 if is_unimplemented(error):
                     message = f"{address} does not support {path.rpartition('/')[2]}."
-                    raise attempts.final(refusal_error(Error.UPGRADE_UNFINISHED, message)) from error
+                    raise attempts.final(too_old(message)) from error
                 leader, wait_s = (error.leader_address, error.retry_after_s) if isinstance(error, Refused) else ("", 0)
                 # If one silent node has used up the time, the next still gets a short attempt.
                 is_late = (self.loop.time() if at else attempt_time) >= deadline

@@ -334,7 +334,7 @@ class Channels:
         await self.wait_closed()
 
     def pin_cluster(self, cluster: str) -> None:
-        """Record the cluster that answered. Raises Refused for a wrong one, since older nodes do not check it."""
+        """Record the cluster that answered. Raises Refused for a wrong one."""
         if self.cluster not in ("", cluster):
             raise refusal_error(
                 Error.OTHER_CLUSTER, f"The node belongs to cluster {cluster!r}, not to {self.cluster!r}."

@@ -37,7 +37,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def without_wildcard(advertised: str, answered: str) -> str:
-    """Replace the host 0.0.0.0 or [::], which older nodes may advertise, by the host of the address that answered."""
+    """Replace the host 0.0.0.0 or [::], if a node advertises it, by the host of the address that answered."""
     host, _, port = advertised.rpartition(":")
     ip = ip_of(host.strip("[]"))
     return f"{answered.rpartition(':')[0]}:{port}" if ip is not None and ip.is_unspecified else advertised

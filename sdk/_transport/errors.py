@@ -79,6 +79,11 @@ def error_of_status(error: GRPCError) -> TallyError:
     return OutcomeUnknown(f"{error.status.name}: {error.message or 'no details'}")
 
 
+def too_old(message: str) -> TallyError:
+    """Return the error for a server that lacks something which this client needs."""
+    return refusal_error(Error.UPGRADE_UNFINISHED, message, "Upgrade all nodes and gateways first, then the clients.")
+
+
 def is_unimplemented(error: BaseException | None) -> bool:
     """Return whether the node is of a version that does not have the method."""
     return isinstance(error, TallyError) and error.message.startswith("UNIMPLEMENTED:")

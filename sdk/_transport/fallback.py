@@ -100,7 +100,7 @@ class Fallback:
 
     @property
     def _is_thorough(self) -> bool:
-        """Whether to probe on any doubt: the entry is of a release that pushes nothing, or requests keep failing."""
+        """Whether to probe on any doubt: the entry has pushed no route yet, or requests keep failing."""
         return not self._route.heartbeat_ms or self._watch.is_overdue
 
     async def _run(self) -> None:

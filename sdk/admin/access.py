@@ -156,7 +156,7 @@ class User:
         keys: Its keys, oldest first.
         grants: Its grants.
         suspended_time: Since when it is suspended; None if it is not.
-        expiring: Its keys and certificates that are in use although they expire soon. A server before 0.9.0 names none.
+        expiring: Its keys and certificates that are in use although they expire soon.
 
     Example:
         for user in tally.admin.list_users():

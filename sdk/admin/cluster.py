@@ -5,21 +5,18 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Literal
 
 from tallymq._shared.cluster.health import CHECKS, CHECKS_OF_STATUS, NOTICE, PROBLEM, Finding, Health, examine
-from tallymq._shared.cluster.stopping import PROBE_GROUP, obstacles
+from tallymq._shared.cluster.stopping import obstacles
 from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq._shared.cluster.upgrade import last_old_node_notices
 from tallymq._shared.cluster.zones import ZoneLoss
 from tallymq.admin._calls import Caller, built, check_count, operation
-from tallymq.admin._nodes import ASK_S_MAX
 from tallymq.admin._reading import read, read_all, result
-from tallymq.exceptions import ConfigurationError, TallyError, Unavailable, refusal_error
+from tallymq.exceptions import ConfigurationError, Unavailable, refusal_error
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.messaging_pb2 import Handle, RollBackReply, RollBackRequest
 from tallymq.proto.refusals import Error
 from tallymq.types import utc_time
 
@@ -509,23 +506,11 @@ class ClusterOperations(Caller):
             if time.monotonic() >= deadline_s:
                 reasons = unproven
                 break
-            if latest is first and not all(answer.report.HasField("disk") for answer in first.responding):
-                await self._cause_sync(timeout_s)
             await self._pause(EVIDENCE_PAUSE_S)
             latest = await self._survey(timeout_s)
             reasons = obstacles(stopping, latest)
         warnings = tuple(Finding(check, NOTICE, *rest) for check, *rest in last_old_node_notices(stopping, latest))
         return StopCheck(ok=not reasons, nodes=tuple(sorted(stopping)), reasons=tuple(reasons), warnings=warnings)
-
-    async def _cause_sync(self, timeout_s: float | None) -> None:
-        """Make every node sync its log. Releases before 0.4.0 neither report on their disks nor sync while idle.
-
-        Every release logs a decision on shard 0, which every node holds, before it rejects it: no half message has the
-        index 0. Any other failure only leaves the evidence missing.
-        """
-        request = RollBackRequest(producer_group=PROBE_GROUP, handles=[Handle(shard=0, index=0)])
-        with suppress(TallyError):
-            await self._call(request, RollBackReply, min(self._timeout(timeout_s), ASK_S_MAX))
 
     @operation
     async def list_nodes(self, *, timeout_s: float | None = None) -> list[Node]:

@@ -61,7 +61,6 @@ class DepartureOperations(Caller):
         Raises:
             GroupInUse: A consumer or poller of the group reads the topic. Nothing was changed.
             UnknownGroup: There is no such group.
-            UpgradeUnfinished: A node runs a version before 0.9.0, or the upgrade is held.
 
         Example:
             tally.admin.leave_topic("bank-b", "transfers")

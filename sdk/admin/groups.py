@@ -291,16 +291,16 @@ class GroupOperations(Caller):
         return await self._call(pb.GetGroupRequest(name=name), pb.GetGroupReply, timeout_s)
 
     async def _update_group(self, request: pb.UpdateGroupRequest, timeout_s: float | None) -> Group:
-        """Change options. Settings alone go through PutGroup, which the first release has too."""
+        """Change options. Settings alone go through PutGroup."""
         return results.group_of((await self._change_group(request, timeout_s)).group)
 
     async def _change_group(self, request: pb.UpdateGroupRequest, timeout_s: float | None) -> pb.UpdateGroupReply:
-        call = self._call(request, pb.UpdateGroupReply, timeout_s)
-        reply = await (confirm_hourly_rate(request, call) if request.options.max_rate_per_hour else call)
+        reply = await self._call(request, pb.UpdateGroupReply, timeout_s)
+        confirm_hourly_rate(request, reply.group)
         if request.create and request.topic and request.topic not in reply.group.held_topics:
             log.warning(
-                "Group %s holds no messages of %s before its first consumer starts: a server runs a version before "
-                "0.5.0, or the group has options for 256 topics. Create the group again once that has changed.",
+                "Group %s holds no messages of %s before its first consumer starts, because the group has options for "
+                "256 topics. Create the group again once it has fewer.",
                 request.name,
                 request.topic,
             )

@@ -98,7 +98,7 @@ class RedriveCount(int):
         overtaken: How many were overtaken.
         overtaken_ids: The message ids of the first 10,000 of them.
         maybe_overtaken: For how many the broker could not tell.
-        maybe_overtaken_ids: The message ids of the first 10,000 of them. A server before 0.4.0 names none.
+        maybe_overtaken_ids: The message ids of the first 10,000 of them.
 
     Example:
         count = tally.admin.redrive_dead_letters("bank-b", "transfers")

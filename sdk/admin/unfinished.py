@@ -91,7 +91,6 @@ class UnfinishedOperations(Caller):
         Raises:
             UnknownGroup: There is no such group.
             UnknownTopic: There is no such topic.
-            UpgradeUnfinished: A server runs a version before 0.8.0.
 
         Example:
             for message in tally.admin.list_unfinished_messages("bank-b"):
@@ -140,7 +139,6 @@ class UnfinishedOperations(Caller):
         Raises:
             UnknownGroup: There is no such group.
             UnknownTopic: There is no such topic.
-            UpgradeUnfinished: A server runs a version before 0.8.0, or the upgrade is held.
 
         Example:
             print(tally.admin.retry_messages("bank-b", "transfers"))

@@ -44,10 +44,6 @@ class Transactional(Protocol):
         """Open a transaction, and give its connection or session."""
 
 
-Database = Transactional
-"""Its released name."""
-
-
 @dataclass(frozen=True, slots=True)
 class Options:
     """Validated options. docs/guides/celery.md describes them."""

@@ -151,6 +151,6 @@ def _report(message: ReceivedMessage, outcome: Outcome) -> None:
             case "held":
                 message.reject(HELD_REASON)
             case "blocked":
-                message._settle(Nack(delay_ms=BLOCKED_DELAY_MS, keeps_attempt=True, is_blocked=True))
+                message._settle(Nack(delay_ms=BLOCKED_DELAY_MS, keeps_attempt=True))
             case "release":
                 message.release()

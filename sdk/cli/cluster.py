@@ -66,7 +66,7 @@ def status(run: Run) -> None:
 
 
 def health_item(found: ClusterHealth) -> Item:
-    """Return the health report as `-o json` prints it. `may_sleep` is the released name of `healthy`."""
+    """Return the health report as `-o json` prints it. `may_sleep` is a second key for `healthy`."""
     return {"may_sleep": found.healthy, **item_of(found)}
 
 

@@ -165,7 +165,3 @@ def cluster_init(
     run.printer.say(f"Then check the cluster: tallymq {shlex.join(options)} cluster health")
     run.printer.say(f"Guard {out}: its keys control the cluster.")
     run.printer.say("Clients on other hosts need access keys. docs/runbooks/deployment.md leads to the first one.")
-
-
-Layout = NewCluster
-"""The name in releases up to 0.7.0."""

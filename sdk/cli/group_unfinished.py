@@ -64,7 +64,7 @@ def print_oldest(run: Run, name: str) -> None:
     try:
         page = run.reader.read_unfinished(name, None, b"", SUMMARY_ROWS)
     except Failure:
-        # `group show` needs no grant to read messages, and works with older nodes.
+        # `group show` needs no grant to read messages.
         return
     if page.messages:
         run.printer.heading(f"\nThe oldest unfinished messages; `tallymq group unfinished {name}` lists more:")

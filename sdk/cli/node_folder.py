@@ -112,7 +112,7 @@ def plan_folder(cluster_view: Survey, node: str, host: str, config_dir: PurePosi
     machine = parse_machine(f"{node}={host}", 0)
     peer = inherited_settings(cluster_view)
     if not peer:
-        raise _refusal("No node reports its settings.", "--host needs nodes of 0.6.0 or later: leave it out.")
+        raise _refusal("No node reports its settings.", "Leave out --host.")
     if is_loopback(peer["listen_peers"]):
         raise _refusal("The cluster listens on loopback, where no other machine reaches it.", "Leave out --host.")
     if not _WITH_PORT.fullmatch(host):

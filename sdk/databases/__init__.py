@@ -1,1 +1,1 @@
-"""The SQL of the client's tables, in `schema`, and two released import paths."""
+"""The SQL of the client's tables, in `schema`."""

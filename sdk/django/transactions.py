@@ -62,15 +62,6 @@ class Sent:
         self.delivery_path: DeliveryPath | None = None
         """How the messages were sent. None without messages, without a commit, or inside Django's own block."""
 
-    @property
-    def way(self) -> DeliveryPath | None:
-        """The earlier name of `delivery_path`."""
-        return self.delivery_path
-
-    @way.setter
-    def way(self, value: DeliveryPath | None) -> None:
-        self.delivery_path = value
-
 
 @dataclass(slots=True)
 class _Block:

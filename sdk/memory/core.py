@@ -239,7 +239,9 @@ def _route(core: Core, raw: bytes) -> messaging_pb2.RouteReply:
     state = core.state
     topics = [topic for name in request.topics if (topic := lookup.topic(state.shard.view, name)) is not None]
     nodes, leaders = [NodeAddress(state.node, core.address, "")], [ShardLeader(state.shard.number, state.node, 1)]
-    return route_reply(Route(state.node, nodes, leaders, topics, state.now_ms))
+    reply = route_reply(Route(state.node, nodes, leaders, topics, state.now_ms))
+    reply.node = state.node
+    return reply
 
 
 _HANDLERS: dict[str, Callable[[Core, ReplyQueue], StreamHandler]] = {
@@ -249,7 +251,6 @@ _HANDLERS: dict[str, Callable[[Core, ReplyQueue], StreamHandler]] = {
     MESSAGING + "Read": lambda core, replies: Reading(core.state, replies),
 }
 _CALLS: dict[str, Callable[[State, bytes], Protobuf]] = {
-    MESSAGING + "EnableShipments": lambda _state, _raw: messaging_pb2.EnableShipmentsReply(),
     MESSAGING + "FenceSource": fence_source,
     MESSAGING + "Acknowledge": acknowledge,
     MESSAGING + "NegativeAcknowledge": negative_acknowledge,

@@ -118,11 +118,3 @@ def test_a_voter_must_have_synced_and_caught_up_since_the_question():
     assert checks(later, "n2", since=first) == [("unknown", "shard 1")]
     first.answers[2] = Answer("n3", "n3:7070", silent="no answer")
     assert checks(with_disks(2), "n2", since=first) == [("unknown", "shards 0, 1")]
-
-
-def test_a_release_without_disk_reports_must_have_stored_a_new_entry():
-    first, later = well(), well()
-    leader = later.answers[0].shards[0]
-    leader.status.applied_index = leader.peers[0].synced_index = 5_001
-    assert checks(later, "n3", since=first) == []
-    assert checks(later, "n2", since=first) == [("unknown", "shards 0, 1")]

@@ -8,18 +8,19 @@ import sys
 
 from sqlalchemy import Connection, Engine, create_engine, text
 
-from tallymq import Message, Tally, Way
+from tallymq import Message, Tally
 
 
 def note(db: Connection, event: str) -> None:
     db.execute(text("INSERT INTO events (event) VALUES (:event)"), {"event": event})
 
 
-def send(tally: Tally, engine: Engine, topic: str, body: str) -> Way | None:
+def send(tally: Tally, engine: Engine, topic: str, body: str) -> str:
+    """Publish in a transaction, and return the name of the delivery path."""
     with engine.connect() as connection, tally.transaction(connection) as tx:
         note(connection, f"sent {body}")
         tx.publish(topic, body, key="k")
-    return tx.way
+    return tx.delivery_path.value
 
 
 def handle(message: Message, db: Connection) -> None:
@@ -54,7 +55,7 @@ def main(step: str, name: str, url: str, database: str) -> None:
 
             tally.run()
         elif step == "outbox":
-            assert [send(tally, engine, name, body) for body in ("outbox 1", "outbox 2")] == [Way.OUTBOX] * 2
+            assert [send(tally, engine, name, body) for body in ("outbox 1", "outbox 2")] == ["outbox"] * 2
         else:
             die_at_commit(engine, committed=step == "committed")
             send(tally, engine, name, step)

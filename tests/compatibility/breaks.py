@@ -30,9 +30,16 @@ SURFACE = {
     "cli tallymq sink --expect-rows range": "`--expect-rows any`",
     "cli tallymq sink --reading choices": "`--reading 0.3` and `0.4` are now",
     "django tasks option atomic default": "Django's tasks must state `ATOMIC`",
+    "package extras": "The extra `memory` is gone",
     "python tallymq.AsyncTally()": "TCP timeout is 30 s",
     "python tallymq.Tally()": "TCP timeout is 30 s",
     "setting dead_letters_kept_ms default": "Dead letters no longer expire by default",
+} | {
+    f"python tallymq.{name}": "`Way` and `.way` are gone"
+    for name in (
+        *("AsyncTally.way", "AsyncTally.way()", "AsyncTransaction.way", "Tally.way", "Tally.way()", "Transaction.way"),
+        *("Way", "Way.OUTBOX", "Way.SERVICE", "types.Way", "types.Way.OUTBOX", "types.Way.SERVICE", "django.Sent.way"),
+    )
 }
 """The step for each fact of the last release's surface that has changed."""
 

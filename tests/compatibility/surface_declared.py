@@ -30,7 +30,7 @@ MODULES = {
     "DecodeError ForkedHandleError HandleExpired MemoryFull OutcomeUnknown Refused SimulatedCrash StaleAttempt "
     "FilterConflict IllegalFilter SagaExists TallyError Unavailable UnknownTopic",
     "tallymq.types": "Body Decision DeliveryPath Duration Encoder HalfMessage Headers Message MessageOptions Receipt "
-    "Decline Health Postpone Reject Retry RetryLater RunningHandler SubscribeOptions Time Tls Way",
+    "Decline Health Postpone Reject Retry RetryLater RunningHandler SubscribeOptions Time Tls",
     "tallymq.tracing": "",
     "tallymq.memory": "",
     "tallymq.sagas": "",

@@ -96,7 +96,7 @@ class Business:
                 self.changed += 1
             return
         with self._lock:
-            self.ways[tx.way] += 1
+            self.ways[tx.delivery_path] += 1
 
 
 class Arrived:

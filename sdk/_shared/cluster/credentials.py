@@ -29,7 +29,7 @@ def expiry_texts(user: str, credential: str, expires_ms: int, used_ms: int, now_
 
 
 def credential_notices(cluster_view: Survey, now_ms: int) -> Iterator[Notice]:
-    """Yield a notice for each of the credentials that expire soonest. Nodes before 0.9.0 report none."""
+    """Yield a notice for each of the credentials that expire soonest."""
     reported = [use for answer in cluster_view.responding for use in answer.report.expiring_credentials]
     # Of the nodes that have seen one credential, the last in this order has its latest use.
     latest = {(use.user, use.credential): use for use in sorted(reported, key=lambda use: use.used_time_ms)}

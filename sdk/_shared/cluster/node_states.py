@@ -41,7 +41,7 @@ def _usual_lag_ms(cluster_view: Survey) -> float:
 
 
 def _reports_lag(answer: Answer) -> bool:
-    """Return whether the node has run for a minute, and is of 0.8.0 or later. Those round their lag up."""
+    """Return whether the node has run for a minute. It then reports a lag, which it rounds up."""
     return answer.report.load.loop_lag_ms > 0
 
 

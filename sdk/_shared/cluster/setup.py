@@ -17,7 +17,7 @@ Notice = tuple[str, str, str, str]
 
 
 def setup_notices(cluster_view: Survey, now_ms: int) -> Iterator[Notice]:
-    """Yield all notices. Nodes before 0.6.0 report no setup, and are left out."""
+    """Yield all notices. Nodes that report no setup are left out."""
     yield from _too_few_signers(cluster_view)
     for address in cluster_view.departed:
         message = f"{address} was asked, but its node has left the cluster."

@@ -2,7 +2,7 @@
 
 Nodes may be stopped if, in every shard in which one of them votes, the other voters can elect a leader and commit
 without them. A voter counts only if nothing is known against it, and if a later survey shows that it has synced its
-disk and has stored what was committed at the first. That evidence is also available from releases that report no stall.
+disk and has stored what was committed at the first.
 """
 
 from __future__ import annotations
@@ -13,18 +13,12 @@ from collections.abc import Collection, Set
 from tallymq._shared.cluster.health import PROBLEM, UNUSABLE_SYNC_MS, Finding, flaw_of
 from tallymq._shared.cluster.survey import Answer, Survey
 
-PROBE_GROUP = "tallymq-ok-to-stop"
-"""The producer group in whose name nodes of releases before 0.4.0 are made to sync."""
-
 _ACTIONS = {
     "quorum": "Repair that first: `tallymq cluster health` has the details.",
     "redundancy": "Add nodes or raise the replication factor, or accept that these shards stop.",
     "unknown": "Ask again, and see `tallymq cluster health`.",
 }
 _NOT_SYNCED = "has not synced its disk since the question was asked"
-_NOT_SYNCED_IN_OLD_RELEASE = (
-    f"{_NOT_SYNCED} (before 0.4.0, an idle node syncs only if the caller may decide for producer group {PROBE_GROUP})"
-)
 
 
 def obstacles(stopping: Set[str], cluster: Survey, since: Survey | None = None) -> list[Finding]:
@@ -119,18 +113,9 @@ def _unsynced(cluster: Survey, since: Survey) -> dict[str, str]:
     found = {}
     for answer in cluster.responding:
         before = earlier.get(answer.node)
-        if before is None:
+        if before is None or answer.report.disk.syncs <= before.report.disk.syncs:
             found[answer.node] = _NOT_SYNCED
-        elif answer.report.HasField("disk"):
-            if answer.report.disk.syncs <= before.report.disk.syncs:
-                found[answer.node] = _NOT_SYNCED
-            elif answer.report.disk.last_sync_ms >= UNUSABLE_SYNC_MS:
-                # The median shows a slowdown only after five seconds.
-                found[answer.node] = "has synced its disk only slowly since the question was asked"
-        elif not any(
-            # One log holds all of a node's shards, so a new durable entry in any of them shows that the disk works.
-            _synced_index(replica.status.shard, answer.node, cluster) > replica.status.last_index
-            for replica in before.shards
-        ):
-            found[answer.node] = _NOT_SYNCED_IN_OLD_RELEASE
+        elif answer.report.disk.last_sync_ms >= UNUSABLE_SYNC_MS:
+            # The median shows a slowdown only after five seconds.
+            found[answer.node] = "has synced its disk only slowly since the question was asked"
     return found

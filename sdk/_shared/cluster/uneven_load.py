@@ -13,8 +13,8 @@ IDLE_PERCENT_MAX = 35
 REBALANCE = "Run `tallymq cluster rebalance`"
 FIXED_SENDERS = (
     "Some senders use only the shards that a topic was created with: programs that pass their own request ids without "
-    "a layout, RocketMQ's gRPC clients, MQTT at QoS 2, and the Java and Node.js libraries before 0.7.0, "
-    "or for messages with a key. Upgrade those libraries. The others need a new topic."
+    "a layout, RocketMQ's gRPC clients, MQTT at QoS 2, and the Java and Node.js libraries for messages with a key. "
+    "They need a new topic."
 )
 
 

@@ -10,7 +10,7 @@ from tallymq._shared.cluster.survey import Survey
 
 
 def upgrade_notices(cluster_view: Survey) -> Iterator[Notice]:
-    """Yield the notices about the setting `hold_upgrades`. Nodes before 0.8.0 do not know it, and are left out."""
+    """Yield the notices about the setting `hold_upgrades`."""
     holders = _holders(cluster_view)
     if not holders:
         return

@@ -8,12 +8,12 @@ from collections.abc import Callable, Collection
 
 from tallymq._transport.channel import FORWARDING, MESSAGING, Channels
 from tallymq._transport.dial import race
-from tallymq._transport.errors import PERMISSION_DENIED
+from tallymq._transport.errors import PERMISSION_DENIED, too_old
 from tallymq._transport.routing.outage_log import OutageLog
-from tallymq._transport.routing.path import Mode, Path
+from tallymq._transport.routing.path import Path
 from tallymq._transport.routing.tables import LeaderTable
 from tallymq._transport.watch import RouteWatch
-from tallymq.exceptions import ConfigurationError, Refused, TallyError, Unavailable
+from tallymq.exceptions import Refused, TallyError, Unavailable
 from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import Error
 
@@ -29,10 +29,6 @@ LEAVE_PAUSE_S = 1.0
 
 Answer = tuple[str, messaging_pb2.RouteReply | TallyError]
 """A server's address with its reply, or with an error that any other server would give too."""
-
-
-class _CannotForward(Unavailable):
-    """The node that was asked to forward is of a release that cannot."""
 
 
 def _with_first(first: str, addresses: list[str]) -> list[str]:
@@ -160,10 +156,9 @@ class RouteRequests:
         reply = await channel.unary(MESSAGING + "Route", request, messaging_pb2.RouteReply, timeout_s)
         self._watch.note_answer(asyncio.get_running_loop().time() - began)
         self._channels.pin_cluster(reply.cluster)
-        if address.endswith(FORWARDING) and not reply.forwards:
-            # Reconnect, because a load balancer may pick an upgraded node next time.
-            channel.close()
-            raise _CannotForward(f"{address.removesuffix(FORWARDING)} runs a version that cannot forward.")
+        if not (reply.node or reply.heartbeat_ms):
+            # Such a server would silently ignore options that this client relies on. Later ones refuse what they lack.
+            raise too_old(f"{address.removesuffix(FORWARDING)} is too old for this client.")
         return reply
 
     def _note_asked(self, address: str) -> None:
@@ -175,9 +170,6 @@ class RouteRequests:
 
     def _no_answer(self, errors: list[TallyError], began: float) -> TallyError:
         """Return the error of a refresh that got these errors from all nodes, and warn where no caller would see it."""
-        outdated = [each.message for each in errors if isinstance(each, _CannotForward)]
-        if outdated and self._path.mode is Mode.FORCED:
-            return ConfigurationError(" ".join(outdated), hint='Upgrade the nodes, or set forwarding to "auto".')
         if any(isinstance(each, Refused) for each in errors):
             self.unreachable_since = None
         elif self.unreachable_since is None:

@@ -211,7 +211,7 @@ def _scaling_assumptions(workload: model.Workload, found: model.Plan) -> list[st
     share = f"Each of {found.nodes} nodes carries {workload.efficiency(found.nodes):.0%} of what it would"
     return [
         f"{share} in a cluster of three. That {basis} on one machine, and not across machines.",
-        f"The shards come from `tallymq shard add --total {found.shards}`, and the clients are of 0.6.0 or later.",
+        f"The shards come from `tallymq shard add --total {found.shards}`.",
         "Messages have no key. Keys scatter a shared client's messages over more frames: measure such a load.",
     ]
 

@@ -140,9 +140,8 @@ async def test_a_run_without_an_inbox_stays_short_and_is_acknowledged_at_once(
     assert max(leased) == 16
 
 
-@pytest.mark.parametrize(("field", "value"), [("suspect", True), ("refundable", False)])
 async def test_an_acknowledgement_does_not_wait_if_a_crash_would_cost_an_attempt(
-    cluster: Cluster, topic: str, monkeypatch: pytest.MonkeyPatch, field: str, value: bool
+    cluster: Cluster, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leases, "ACK_INTERVAL_S", 1e6)
     monkeypatch.setattr("tallymq._consume.buffer.BUFFERED_S_MAX", 1e6)
@@ -150,7 +149,7 @@ async def test_an_acknowledgement_does_not_wait_if_a_crash_would_cost_an_attempt
     acknowledged = asyncio.Semaphore(0)
 
     def receive_changed(buffer: Buffer, delivery: object, *arguments: object) -> None:
-        setattr(delivery, field, value)
+        delivery.suspect = True
         receive(buffer, delivery, *arguments)
 
     async def count(*arguments: object, **options: bool) -> None:

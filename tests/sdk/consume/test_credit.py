@@ -22,6 +22,7 @@ class Breaking(messaging_pb2_grpc.MessagingServicer):
 
     async def Route(self, request: messaging_pb2.RouteRequest, context: object) -> messaging_pb2.RouteReply:
         return messaging_pb2.RouteReply(
+            node="node-1",
             shards=[messaging_pb2.RouteShard(shard=0, leader="node-1", term=1)],
             nodes=[messaging_pb2.RouteNode(node="node-1", client_address=self.address)],
             topics=[messaging_pb2.RouteTopic(topic="t", queue_shards=[0])],

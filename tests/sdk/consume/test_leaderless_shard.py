@@ -8,7 +8,6 @@ import pytest
 from tallymq import AsyncTally, Message
 from tallymq._consume import leases
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
-from tallymq.proto.bounds import LEASE_MS_MIN
 from tests.support.sdk.fake_nodes import serving
 from tests.support.waiting import until
 
@@ -25,9 +24,11 @@ class Node(messaging_pb2_grpc.MessagingServicer):
         self.address = ""
         self.each = each
         self.extended: list[messaging_pb2.ExtendRequest] = []
+        self.released: list[messaging_pb2.ReleaseRequest] = []
 
     async def Route(self, request: messaging_pb2.RouteRequest, context: object) -> messaging_pb2.RouteReply:
         return messaging_pb2.RouteReply(
+            node="node-1",
             nodes=[messaging_pb2.RouteNode(node="node-1", client_address=self.address)],
             shards=[
                 messaging_pb2.RouteShard(shard=LEADERLESS),
@@ -48,6 +49,10 @@ class Node(messaging_pb2_grpc.MessagingServicer):
             )
         async for _request in requests:
             pass
+
+    async def Release(self, request: messaging_pb2.ReleaseRequest, context: object) -> messaging_pb2.LeaseReply:
+        self.released.append(request)
+        return messaging_pb2.LeaseReply(results=[messaging_pb2.LEASE_RESULT_OK] * len(request.ranges))
 
     async def Extend(self, request: messaging_pb2.ExtendRequest, context: object) -> messaging_pb2.LeaseReply:
         self.extended.append(request)
@@ -91,8 +96,7 @@ async def test_a_client_that_closes_releases_messages_though_another_shard_has_n
         (consumer,) = tally._runtime._started.values()
         # On the leaderless shard, one message is done but cannot be acknowledged, one is running, and the rest wait.
         await until(lambda: len(handled) == 2 and len(consumer._buffer.held) == 3, "what is held")
-    (released,) = node.extended
-    assert released.lease_ms == LEASE_MS_MIN
+    (released,) = node.released
     assert [(leased.queue, leased.first_offset, leased.count) for leased in released.ranges] == [(1, 0, 2)]
 
 

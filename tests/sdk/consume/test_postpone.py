@@ -8,13 +8,10 @@ from datetime import timedelta
 import pytest
 
 from tallymq import AsyncTally, Postpone, Retry, RetryLater, Tally
-from tallymq._consume.leases import CANNOT_POSTPONE
 from tallymq._consume.postponements import Postponement, by_due_time, delay_ms_of
-from tests.compatibility.releases import VERSION_0_6, export
 from tests.support.faulty_broker import FaultyBroker
-from tests.support.nodes import Cluster
 from tests.support.sdk.banks import balance
-from tests.support.waiting import WAIT_S, until, wait_for
+from tests.support.waiting import WAIT_S, until
 
 
 @pytest.mark.parametrize("options", [{}, {"batch": 3}, {"group_commit": 3}], ids=str)
@@ -110,27 +107,3 @@ def test_the_delay_is_seconds_or_a_timedelta():
     for wrong in ("60", None, float("nan")):
         with pytest.raises(TypeError, match="Postpone takes"):
             Postpone(wrong)
-
-
-@pytest.mark.soak
-@pytest.mark.needs_release
-@pytest.mark.parametrize("node_count", [1, 3])
-def test_with_an_older_node_it_uses_an_attempt_and_logs_one_error(tmp_path, caplog, node_count):
-    with Cluster.create(tmp_path, node_count) as cluster:
-        cluster.nodes[-1].environment = export(VERSION_0_6, tmp_path / "release")
-        cluster.start()
-        cluster.create_topic("t")
-        attempts = []
-        with Tally(cluster.url) as tally:
-
-            @tally.consumer("t", group="g", retry=Retry(3, "1h"))
-            def poll(message):
-                attempts.append(message.attempt)
-                raise Postpone(0)
-
-            tally.start()
-            tally.publish("t", 1)
-            (letter,) = wait_for("the dead letter", lambda: list(tally.admin.list_dead_letters("g", "t")))
-    assert attempts == [1, 2, 3]
-    assert letter.reason == CANNOT_POSTPONE
-    assert caplog.text.count(CANNOT_POSTPONE) == 1

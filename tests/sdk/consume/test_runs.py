@@ -7,10 +7,8 @@ import pytest
 from tallymq import AsyncTally, Reject, Tally
 from tallymq._consume import buffer, credit
 from tallymq._consume.spec import ConsumerSpec
-from tests.compatibility.releases import VERSION_0_6, export
 from tests.support.faulty_broker import FaultyBroker
-from tests.support.nodes import Cluster
-from tests.support.waiting import WAIT_S, until, wait_for
+from tests.support.waiting import WAIT_S, until
 
 
 @pytest.mark.parametrize(
@@ -121,23 +119,3 @@ async def test_a_run_goes_on_only_once_the_broker_has_its_rejection(path, monkey
     assert before_rejection == [0]
     assert list(tokens) == [0, 2, 3]
     assert len(set(tokens.values())) == lease_count
-
-
-@pytest.mark.soak
-@pytest.mark.needs_release
-@pytest.mark.parametrize("ordered", [None, "key"])
-def test_an_older_node_leases_as_it_did(tmp_path, path, ordered):
-    handled = []
-    with Cluster.create(tmp_path / "node", 1) as cluster:
-        cluster.nodes[0].environment = export(VERSION_0_6, tmp_path / "release")
-        cluster.start()
-        cluster.create_topic("t", queue_count=1, order="key")
-        with Tally(cluster.url, inbox=f"sqlite:///{path}") as tally:
-            tally.consumer("t", group="g", ordered=ordered)(lambda message, db: handled.append(message))
-            for number in range(60):
-                tally.publish("t", number, key="it")
-            tally.start()
-            wait_for("all messages", lambda: len(handled) == 60)
-    assert [(message.json(), message.attempt) for message in handled] == [(number, 1) for number in range(60)]
-    has_runs = len({message.attempt_token for message in handled}) < 60
-    assert has_runs == (ordered == "key")

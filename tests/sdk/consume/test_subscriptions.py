@@ -3,8 +3,7 @@
 import pytest
 
 from tallymq import ConfigurationError, Retry, Tally
-from tallymq._consume.leases import LeaseCalls
-from tallymq.exceptions import Refused, Unavailable
+from tallymq.exceptions import Unavailable
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.waiting import wait_for
@@ -117,16 +116,3 @@ def test_a_consumer_follows_a_topic_that_is_deleted_and_created_again(cluster, c
         for key in keys:
             tally.publish(name, key, key=key)
         wait_for("the messages of the new topic", lambda: received == keys | {"first"})
-
-
-def test_a_node_without_join_group_can_start_at_latest_but_not_at_a_time(cluster, caplog, monkeypatch):
-    call = LeaseCalls.call
-    monkeypatch.setattr(LeaseCalls, "call", lambda calls, shard, _method, *rest: call(calls, shard, "Unknown", *rest))
-    cluster.create_topic("unjoined")
-    with Tally(cluster.url) as tally:
-        tally.consumer("unjoined", group="latest", start_at="latest")(fail)
-        tally.start()
-        assert "may miss messages" in caplog.text
-        tally.consumer("unjoined", group="timed", start_at="2026-01-01T00:00:00Z")(fail)
-        with pytest.raises(Refused, match="does not support a time"):
-            tally.start()

@@ -245,15 +245,15 @@ def test_a_block_reports_its_delivery_path(django_bank: DjangoBank, tmp_path: Pa
             publish("transfers", "x")
             with atomic() as inner:
                 publish("transfers", "y")
-            assert inner.way is None
-        assert sent.delivery_path is sent.way is inner.way is way
+            assert inner.delivery_path is None
+        assert sent.delivery_path is inner.delivery_path is way
         with pytest.raises(KeyError), atomic() as sent:  # noqa: PT012
             publish("transfers", "z")
             raise KeyError
-        assert sent.way is None
+        assert sent.delivery_path is None
         with atomic() as sent:
             django_bank.take()
-        assert sent.way is None
+        assert sent.delivery_path is None
         assert django_bank.ask("SELECT count(*) FROM tallymq_outbox") == [(2 if way is DeliveryPath.OUTBOX else 0,)]
         django_bank.ask("DELETE FROM tallymq_outbox")
 

@@ -65,7 +65,7 @@ def drained_events(db):
     return db.info.pop("events", ())
 
 
-@pytest.mark.parametrize("rule", [None, "skip_rerun", "0.4"])
+@pytest.mark.parametrize("rule", [None, "skip_rerun"])
 def test_a_listener_writes_once_if_the_program_ends_with_its_commit(run, sessions, path, rule):
     event.listen(sessions, "before_commit", lambda db: kept_events(db) and db.execute(FEE))
     run(debit, listener_rule=rule)

@@ -164,7 +164,7 @@ def test_messages_published_at_commit_follow_an_earlier_one_into_the_outbox(bank
         found.mark_unavailable(Unavailable("It was away."))
         with sessions.begin() as session:
             session.add(Account(id="new", balance=1))
-        assert tally.way(session) is DeliveryPath.OUTBOX
+        assert tally.delivery_path(session) is DeliveryPath.OUTBOX
         arrived = wait_for("both", lambda: len(place.messages("t")) == 2 and place.messages("t"))
         assert [message.json() for message in sorted(arrived, key=lambda message: message.offset)] == [1, 2]
     engine.dispose()

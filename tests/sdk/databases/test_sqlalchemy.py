@@ -317,7 +317,7 @@ def test_a_session_bound_more_than_once_sends_once(
         tally.publish(session, topic, "once")
     assert bodies(cluster, topic, 1) == ["once"]
     assert len(transactions(cluster, topic)) == 1
-    assert tally.way(session) is DeliveryPath.SERVICE
+    assert tally.delivery_path(session) is DeliveryPath.SERVICE
 
 
 def test_two_clients_on_one_session_send_what_is_theirs(

@@ -10,7 +10,7 @@ from tallymq._db import status, txn_table
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
 from tallymq._inbox.inbox import Inbox
-from tallymq._outbox import halves, leases, rows
+from tallymq._outbox import leases, rows
 from tallymq._relay import moving
 from tallymq._relay.layout import layout_of
 from tallymq._relay.table import table_of
@@ -22,7 +22,7 @@ from tests.support.waiting import wait_for
 pytestmark = pytest.mark.long
 POSTGRES = pytest.param(PostgresPair, marks=[pytest.mark.needs_postgres, pytest.mark.needs_pgbouncer])
 MYSQL = pytest.param(MySqlPair, marks=[pytest.mark.needs_mysql, pytest.mark.soak])
-CHECKED, FENCED, SHIPPED = "a" * 32, "b" * 32, "c" * 32
+CHECKED, FENCED = "a" * 32, "b" * 32
 
 
 @pytest.mark.parametrize("kind", [POSTGRES, MYSQL])
@@ -39,15 +39,14 @@ def test_checks_relays_and_duplicates_wait_for_the_replica_and_leave_no_rows(kin
         pair = kind(stack, is_synchronous=True)
         for sql in statements(dialect := pair.dialect):
             ask(pair, sql)
-        run(txn_table.write_markers([CHECKED, FENCED, SHIPPED]))
+        run(txn_table.write_markers([CHECKED, FENCED]))
         assert not is_duplicate()
         run(rows.defer("g", [outgoing("t", b"")]))
-        held = run(leases.claim(dialect, "g", "owner", publishes=True))
+        held = run(leases.claim(dialect, "g", "owner"))
         readers = [
             is_duplicate,
             lambda: run(txn_table.durably_committed(dialect, [CHECKED]))[CHECKED],
             lambda: run(txn_table.fence(dialect, [FENCED]))[FENCED],
-            lambda: run(halves.record(dialect, leases.Round("old", "owner", 1), [(1, SHIPPED)])),
             lambda: run(leases.advance(dialect, held, leases.Published())).rows,
         ]
         if dialect == "postgresql":
@@ -59,7 +58,7 @@ def test_checks_relays_and_duplicates_wait_for_the_replica_and_leave_no_rows(kin
         assert [each.result() for each in reading if each.done()] == []
         pair.reconnect_replica()
         assert all(each.result(60) for each in reading)
-        assert [len(ask(pair, f"SELECT 1 FROM tallymq_{name}")) for name in ("txn", "inbox")] == [3, 1]
+        assert [len(ask(pair, f"SELECT 1 FROM tallymq_{name}")) for name in ("txn", "inbox")] == [2, 1]
 
 
 @pytest.mark.needs_postgres
@@ -76,7 +75,7 @@ def test_a_relayed_row_waits_for_the_replica_once_before_it_is_published():
         batch = run(moving.read(run(layout_of("postgresql", table_of())), "g"))
         pair.cut_off_replica()
         assert pool.submit(run, moving.move(batch, batch.encoded(), "g")).result(60)
-        claiming = pool.submit(run, leases.claim("postgresql", "g", "owner", publishes=True))
+        claiming = pool.submit(run, leases.claim("postgresql", "g", "owner"))
         wait_for("the commit", lambda: pair.waiting_commits() or claiming.done())
         assert not claiming.done()
         pair.reconnect_replica()

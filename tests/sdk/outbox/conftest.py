@@ -1,23 +1,12 @@
-"""Fixtures: relays that use half messages, and relays that stop or die at a chosen point."""
+"""Fixtures: shippers that stop at a chosen point, or retry quickly."""
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterator
 
 import pytest
 
 from tallymq._outbox import schedule
-from tallymq._outbox.halves import HalfShipper
-from tallymq._outbox.shipping import Support
 from tallymq._produce.engine import Engine
-
-
-@pytest.fixture
-def by_halves():
-    """Relays take the cluster for one of an earlier version."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Support, "ask", lambda *_: asyncio.sleep(0, False))
-        yield
 
 
 @pytest.fixture
@@ -40,24 +29,6 @@ def freeze(monkeypatch):
 
     yield at
     thawed.set()
-
-
-@pytest.fixture
-def dies(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], threading.Event]]:
-    """Make each relay die at a given step, as if killed. The event is set when one has."""
-
-    def at(step: str) -> threading.Event:
-        reached = threading.Event()
-
-        async def gone(*_: object) -> None:
-            reached.set()
-            raise asyncio.CancelledError
-
-        monkeypatch.setattr(HalfShipper, step, gone)
-        return reached
-
-    yield at
-    monkeypatch.undo()
 
 
 @pytest.fixture

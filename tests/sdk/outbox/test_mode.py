@@ -10,13 +10,13 @@ from django.test.utils import override_settings
 
 from tallymq import ConfigurationError, DeliveryPath, Tally
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._outbox import halves, leases, schedule, shipper
 from tallymq._outbox import rows as outbox
+from tallymq._outbox import schedule, shipper
 from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
 from tests.support.sdk.banks import ask
 from tests.support.sdk.django import DjangoBank
-from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, numbers_of, outbox_client, put, shipped_bodies, spend
+from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, numbers_of, outbox_client, shipped_bodies, spend
 from tests.support.waiting import WAIT_S, wait_for
 
 pytestmark = [pytest.mark.usefixtures("quick_retries"), pytest.mark.usefixtures("django_project")]
@@ -116,17 +116,6 @@ def test_a_row_that_commits_after_newer_ones_is_not_skipped(postgres, memory_bro
         assert shipped_bodies(memory_broker) == [2]
         slow.commit()
         wait_for("the older row", lambda: sorted(shipped_bodies(memory_broker)) == [1, 2])
-
-
-def test_recording_a_shipment_again_after_a_lost_reply_changes_nothing(path):
-    put(path, "bank", ("transfers", 1, "k"))
-    with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
-        adapter = adapter_of(db)
-        lease = drive(adapter, db, leases.claim("sqlite", "bank", "owner"))
-        for identity, is_shipped in [("a" * 32, True), ("a" * 32, True), ("b" * 32, False)]:
-            shipment = halves.record("sqlite", lease, [(lease.rows[0].number, identity)])
-            assert drive(adapter, db, shipment) is is_shipped
-    assert ask(path, "SELECT txn_id FROM tallymq_outbox") == [("a" * 32,)]
 
 
 def test_close_ships_its_rows_or_says_that_they_wait_for_a_later_client(memory_broker, path, caplog, monkeypatch):

@@ -148,7 +148,7 @@ def test_a_hanging_outbox_query_is_not_waited_for(bank: Bank, monkeypatch: pytes
         try:
             with tally.transaction(connection) as tx:
                 tx.publish("t", b"", key="k")
-            assert tx.way is DeliveryPath.OUTBOX
+            assert tx.delivery_path is DeliveryPath.OUTBOX
         finally:
             answers.set()
 
@@ -162,7 +162,7 @@ def test_a_closing_client_releases_the_relay_lock(bank: Bank, monkeypatch: pytes
 
     monkeypatch.setattr(Shipper, "_ship", ship_for_ever)
     options = {"group": "bank", "checker": f"sqlite:///{path}", "fallback": "outbox"}
-    until_ms = "SELECT until_ms FROM tallymq_relay"
+    until_ms = "SELECT until_ms FROM tallymq_relay WHERE producer_group = 'bank'"
     with Broker() as place, Tally(place.url, **options) as tally:
         tally.start()
         wait_for("the turn taken", lambda: [row for row in ask(path, until_ms) if row != (0,)])
@@ -229,5 +229,5 @@ async def test_a_clients_own_rows_are_shipped_despite_the_polling_backoff(
             with nullcontext() if answered else pytest.raises(ConnectionResetError):
                 async with aiosqlite.connect(path) as connection, tally.transaction(connection) as tx:
                     tx.publish("t", b"", key="k")
-            assert tx.way is DeliveryPath.OUTBOX
+            assert tx.delivery_path is DeliveryPath.OUTBOX
             await until(lambda: place.messages("t"), "the message")

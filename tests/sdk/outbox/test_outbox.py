@@ -13,7 +13,7 @@ from tallymq._db import steps, txn_table
 from tallymq._db.adapter import drive
 from tallymq._db.background_sql import KEPT_S_MAX, BackgroundSql
 from tallymq._db.sources import source_of
-from tallymq._outbox import halves, leases
+from tallymq._outbox import leases, legacy_rows
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.leases import Round
 from tallymq.databases import schema
@@ -27,6 +27,12 @@ from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.sample(1, rest="long")
+
+
+def mark_as_half_messages(names: list[tuple[int, str]]) -> steps.Plain:
+    """Give rows their transaction ids, as a shipper of an earlier release did."""
+    for row_id, name in names:
+        yield steps.Statement("UPDATE tallymq_outbox SET txn_id = ? WHERE row_id = ?", [name, row_id])
 
 
 @pytest.mark.long
@@ -200,14 +206,12 @@ async def test_the_relay_lock_is_exclusive_on_every_database(database: Database,
     assert again is not None
     assert again.token > lease.token
     names = [(row.number, f"{row.number:032x}") for row in lease.rows]
-    assert not await background_sql.run(lambda dialect: halves.record(dialect, lease, names))
-    assert await background_sql.run(lambda dialect: halves.record(dialect, again, names))
-    assert await background_sql.outcomes([name for _number, name in names]) == {name: True for _number, name in names}
+    await background_sql.run(lambda _dialect: mark_as_half_messages(names))
     settled = await claim("a" * 32)
     assert settled is not None
     assert (list(settled.shipped), list(settled.rows)) == (names, [])
     assert await background_sql.run(lambda _dialect: outbox.is_waiting([outbox.key_hash(messages[1])]))
-    await background_sql.run(lambda dialect: halves.delete(dialect, "bank", [name for _number, name in names]))
+    await background_sql.run(lambda dialect: legacy_rows.delete(dialect, "bank", [name for _number, name in names]))
     assert not await background_sql.run(lambda _dialect: outbox.is_waiting([outbox.key_hash(messages[1])]))
 
 
@@ -228,9 +232,9 @@ async def test_shipping_waits_for_no_open_transaction(database: Database, backgr
             drive(stack, connection, outbox.defer("bank", messages))
         # Each would fail after waiting a second for the other transaction.
         await background_sql.run(lambda dialect: outbox.set_aside(dialect, [number for number, _name in rows], "", "x"))
-        assert await background_sql.run(lambda dialect: halves.record(dialect, lease, rows))
+        await background_sql.run(lambda _dialect: mark_as_half_messages(rows))
         await background_sql.run(lambda dialect: outbox.delete(dialect, [number for number, _name in rows[1:]]))
-        await background_sql.run(lambda dialect: halves.delete(dialect, "bank", [name]))
+        await background_sql.run(lambda dialect: legacy_rows.delete(dialect, "bank", [name]))
         stack.commit(connection)
     left = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "a"))
     assert (left is not None) == database.waits
@@ -249,11 +253,13 @@ async def test_deleting_many_transactions_waits_for_no_open_one(
         stack.commit(connection)
         lease = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "a"))
         names = [(row.number, f"{row.number:032x}") for row in lease.rows]
-        assert await background_sql.run(lambda dialect: halves.record(dialect, lease, names))
+        await background_sql.run(lambda _dialect: mark_as_half_messages(names))
         if database.waits:
             stack.begin(connection)
             drive(stack, connection, outbox.defer("bank", messages[:1]))
-        await background_sql.run(lambda dialect: halves.delete(dialect, "bank", [name for _number, name in names[1:]]))
+        await background_sql.run(
+            lambda dialect: legacy_rows.delete(dialect, "bank", [name for _number, name in names[1:]])
+        )
         stack.commit(connection)
     left = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "a"))
     assert list(left.shipped) == names[:1]

@@ -98,7 +98,7 @@ async def leave_together(tally: AsyncTally, pool: Pool) -> list[DeliveryPath | N
             async with tally.transaction(connection) as tx:
                 tx.publish("transfers", number, key=f"key-{number}")
                 await all_hold_theirs.wait()
-        return tx.way
+        return tx.delivery_path
 
     async with asyncio.timeout(WAIT_S):
         return await asyncio.gather(*(transact(number) for number in range(CONNECTIONS)))

@@ -11,7 +11,7 @@ from tallymq._base.records import outgoing
 from tallymq._db.adapter import drive
 from tallymq._db.drivers.pymysql import PyMySqlAdapter
 from tallymq._db.drivers.sqlite import SqliteAdapter
-from tallymq._outbox import halves, leases, reading
+from tallymq._outbox import leases, reading
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.leases import Round
 from tallymq.databases.schema import statements
@@ -36,7 +36,7 @@ def put(connection: sqlite3.Connection, topic: str, count: int) -> None:
 
 
 def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[Round, int]:
-    """Claim the relay lease, and return the result and the work that it took."""
+    """Claim and release the lease. Return the claim's result and the work that it took."""
     work = [0]
 
     def count() -> None:
@@ -46,6 +46,8 @@ def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[Round, int]:
     lease = drive(SqliteAdapter(), connection, leases.claim("sqlite", "bank", "a", held_back))
     connection.set_progress_handler(None, 0)
     assert lease is not None
+    # A claim that inherits a locked lease reads the whole backlog.
+    drive(SqliteAdapter(), connection, leases.release("sqlite", lease, leases.Published(), has_doubt=False))
     return lease, work[0]
 
 
@@ -64,12 +66,7 @@ def test_a_relay_pass_costs_the_same_however_many_rows_wait(connection: sqlite3.
         put(connection, "led", count)
         lease, work = claim(connection)
         assert len(lease.rows) == reading.ROWS_MAX
-        names = [(row.number, f"{row.number:032x}") for row in lease.rows]
-        assert drive(SqliteAdapter(), connection, halves.record("sqlite", lease, names))
-        settled, more = claim(connection)
-        assert settled.shipped == names
-        works.append(work + more)
-        drive(SqliteAdapter(), connection, halves.delete("sqlite", "bank", [name for _number, name in names]))
+        works.append(work)
     assert works[1] < 2 * works[0]
 
 

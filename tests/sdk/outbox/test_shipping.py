@@ -184,7 +184,7 @@ def test_a_successor_unlocks_the_lease_although_rows_of_a_paused_topic_wait(memo
 
 def test_polls_commit_nothing_while_all_rows_are_blocked(db):
     db.run(rows.defer("bank", [outgoing("t", b"")]))
-    tenure = Tenure(None, db.run(leases.claim("sqlite", "bank", "a", publishes=True)), frozenset())
+    tenure = Tenure(None, db.run(leases.claim("sqlite", "bank", "a")), frozenset())
     tokens = [db.run(tenure.advance("sqlite", ["t"], (), False)) and tenure.round.token for _ in range(4)]
     assert tokens == [2, 3, 3, 3]
 
@@ -204,14 +204,18 @@ def test_a_shipment_with_an_unknown_outcome_is_stored_once(memory_broker, path, 
     assert [number for number, _ in shipped_bodies(memory_broker)] == [0, 1, 2]
 
 
-def test_a_relay_that_meets_an_older_gateway_goes_on_with_half_messages(memory_broker, path, monkeypatch):
-    async def not_understood(*_):
-        raise refusal_error("WRONG_BATCH_COUNT")
+def test_rows_are_not_set_aside_while_a_server_is_too_old_for_them(memory_broker, path, monkeypatch):
+    ship = Engine.ship
 
-    monkeypatch.setattr(Engine, "ship", not_understood)
+    async def too_old(*_):
+        monkeypatch.setattr(Engine, "ship", ship)
+        raise refusal_error("UPGRADE_UNFINISHED")
+
+    monkeypatch.setattr(schedule, "PAUSE_S", 0.05)
+    monkeypatch.setattr(Engine, "ship", too_old)
     put(path, "bank", ("transfers", 1, "k"))
     drain(memory_broker, path)
-    assert (shipped_bodies(memory_broker), len(memory_broker.transactions())) == ([1], 1)
+    assert shipped_bodies(memory_broker) == [1]
 
 
 def test_only_the_row_at_fault_is_set_aside(cluster, topic, path, monkeypatch):
@@ -227,7 +231,7 @@ def test_only_the_row_at_fault_is_set_aside(cluster, topic, path, monkeypatch):
 @every_dialect
 def test_a_round_that_is_repeated_or_superseded_changes_nothing(db):
     db.run(rows.defer("bank", [outgoing("t", b"")] * 3))
-    first = db.run(leases.claim(db.dialect, "bank", "a", publishes=True))
+    first = db.run(leases.claim(db.dialect, "bank", "a"))
     second = db.run(leases.advance(db.dialect, first, leases.Published([first.rows[0].number])))
     published = leases.Published([second.rows[0].number])
     assert db.run(leases.advance(db.dialect, first, published)) is None

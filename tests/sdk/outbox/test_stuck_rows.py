@@ -13,47 +13,20 @@ from tallymq import Unavailable
 from tallymq._base.records import outgoing
 from tallymq._db.adapter import drive
 from tallymq._db.background_sql import BackgroundSql
-from tallymq._outbox import halves, leases
+from tallymq._outbox import leases, legacy_rows
 from tallymq._outbox import rows as outbox
-from tallymq._outbox.halves import HalfShipper
-from tallymq._produce.batcher import CrossShardRole, HalfHandle, Item
+from tallymq._outbox.legacy_rows import LegacyRows
+from tallymq._produce.batcher import Item
 from tallymq._produce.engine import Engine
 from tallymq.databases.schema import IDS_MAX, statements
 from tallymq.exceptions import refusal_error
 from tests.support.nodes import Cluster
 from tests.support.sdk.banks import Bank, ask
 from tests.support.sdk.checks import Database, begin
-from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, client, put
+from tests.support.sdk.outbox import FOR_EVER_S, Seen, client, put
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long
-
-
-@pytest.mark.usefixtures("by_halves")
-def test_no_transaction_of_a_relay_is_over_several_shards(
-    cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A cross-shard transaction would wait for every one of its shards."""
-    path = bank("lilei")
-    topics = [topic, *(f"{topic}-{number}" for number in range(5))]
-    for name in topics[1:]:
-        cluster.create_topic(name)
-    put(path, "bank", *((name, [key, 0], key) for name in topics for key in ("", "", "a", "b", "c")))
-    send = Engine.send_cross_shard
-    parts: list[int] = []
-
-    async def send_and_note(
-        self: Engine, shard: int, items: list[Item], role: CrossShardRole
-    ) -> tuple[list[HalfHandle], bool]:
-        if role.coordinator is not None and role.coordinator.shard != shard:
-            parts.append(shard)
-        return await send(self, shard, items, role)
-
-    monkeypatch.setattr(Engine, "send_cross_shard", send_and_note)
-    with client(cluster, path) as tally:
-        tally.start()
-        wait_for("the outbox empty", lambda: ask(path, ROWS) == [(0,)], FOR_EVER_S)
-    assert parts == []
 
 
 def test_a_shipment_with_an_unknown_outcome_blocks_only_its_own_topics(
@@ -65,15 +38,15 @@ def test_a_shipment_with_an_unknown_outcome_blocks_only_its_own_topics(
     put(path, "bank", (topic, 1, "a"), (topic, 2, "a"), (other, 3, "a"))
     with closing(sqlite3.connect(path)) as connection, connection:
         connection.execute("UPDATE tallymq_outbox SET txn_id = ? WHERE row_id = 1", ["f" * 32])
-    settle, can_tell = HalfShipper._settle_one, threading.Event()
+    settle, can_tell = LegacyRows._settle_one, threading.Event()
 
-    async def settle_later(self: HalfShipper, identity: str) -> None:
+    async def settle_later(self: LegacyRows, identity: str) -> None:
         if not can_tell.is_set():
             raise Unavailable("Nobody leads its shard.")
         await settle(self, identity)
 
-    monkeypatch.setattr(HalfShipper, "_settle_one", settle_later)
-    monkeypatch.setattr(halves, "SKIP_S", 3.0)
+    monkeypatch.setattr(LegacyRows, "_settle_one", settle_later)
+    monkeypatch.setattr(legacy_rows, "SKIP_S", 3.0)
     with Seen(cluster, other) as of_other, Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         assert of_other.wait(1) == [3]

@@ -1,5 +1,6 @@
 """Cross-shard transactions whose frames fail, using the in-memory broker's fault injection."""
 
+import asyncio
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
@@ -7,16 +8,18 @@ from typing import Any
 
 import pytest
 
-from tallymq import Tally
+from tallymq import AsyncTally, Tally
+from tallymq._base.records import outgoing
 from tallymq._produce import batcher
 from tallymq._produce.dispatch import Dispatcher
+from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import MemoryFull, OutcomeUnknown, Refused, SimulatedCrash
 from tallymq.memory import Broker
 from tests.support.faulty_broker import FaultyBroker, Frame
 from tests.support.sdk.banks import ask, balance
 from tests.support.sdk.cross_shard import WAIT_S, WITHDRAW, bodies, runtime_of, transfer
-from tests.support.waiting import wait_for
+from tests.support.waiting import until, wait_for
 
 
 @pytest.fixture
@@ -56,26 +59,6 @@ def test_a_lost_reply_changes_nothing(broker: Broker, lilei: Path) -> None:
         broker.wait_until_idle(WAIT_S)
         assert bodies(broker) == sorted([*range(9), *range(9)])
         assert [each.state for each in broker.transactions()] == ["committed"] * 2
-
-
-async def as_older_service(frame: Frame) -> None:
-    """Simulate a service of the previous version, which ignores unknown fields of a frame."""
-    if frame.request.HasField("prepare"):
-        frame.request.prepare.ClearField("participants")
-    await frame.deliver()
-
-
-def test_an_older_service_gets_separate_half_messages_and_the_first_attempt_is_rolled_back(
-    broker: FaultyBroker, lilei: Path
-) -> None:
-    broker.on_frame = as_older_service
-    with Tally(broker.url, group="bank", checker=f"sqlite:///{lilei}") as tally:
-        for _ in range(2):
-            transfer(tally, lilei, ["a", "b"])
-        broker.wait_until_idle(WAIT_S)
-        assert bodies(broker) == sorted([*range(9), *range(9)])
-        states = [each.state for each in broker.transactions()]
-        assert (states.count("rolled back"), states.count("committed")) == (9, 18)
 
 
 def fail_frames(broker: FaultyBroker, kinds: set[str], error_name: str = "", frames_max: int = 1_000) -> list[str]:
@@ -119,25 +102,9 @@ def publish_large(tally: Tally, path: Path) -> None:
         connection.close()
 
 
-def test_a_mixed_version_service_gets_separate_half_messages_for_a_while(broker: FaultyBroker, lilei: Path) -> None:
-    failed = fail_frames(broker, CROSS_SHARD, "JOINT_UNSUPPORTED")
-    with client(broker, lilei) as tally:
-        for _ in range(2):
-            transfer(tally, lilei, ["a", "b"])
-        assert len(failed) == 1
-        # End the fallback period.
-        runtime_of(tally)._cross_shard._unsupported_until = 0.0
-        transfer(tally, lilei, ["a", "b"])
-        assert len(failed) == 2
-        broker.wait_until_idle(WAIT_S)
-    assert bodies(broker) == sorted([*range(9)] * 3)
-    assert [each.state for each in broker.transactions()] == ["committed"] * 27
-
-
 def test_all_that_a_transaction_waits_for_has_one_deadline(
     broker: FaultyBroker, lilei: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fail_frames(broker, CROSS_SHARD, "JOINT_UNSUPPORTED")
     deadlines: list[float] = []
     ask_routes, send = Routes.queue_shards, Dispatcher.send
 
@@ -154,8 +121,8 @@ def test_all_that_a_transaction_waits_for_has_one_deadline(
     monkeypatch.setattr(Dispatcher, "send", sent)
     with client(broker, lilei) as tally:
         transfer(tally, lilei, ["a", "b"])
-    # The topic lookups, the rejected frame and the independent halves.
-    assert len(deadlines) >= 2 + 9 + 1 + 1
+    # The topic lookups and the frame.
+    assert len(deadlines) >= 2 + 1
     assert len(set(deadlines)) == 1
 
 
@@ -215,3 +182,18 @@ def test_more_half_batches_than_one_transaction_may_have_are_refused_before_any_
         assert (refused.value.name, refused.value.definite) == ("TOO_MANY_ITEMS", True)
         assert runtime_of(tally).engine.frames_sent == 0
     assert (broker.transactions(), balance(lilei)) == ([], 1_000)
+
+
+async def test_an_unanswered_coordinator_is_left_to_the_check() -> None:
+    """A caller that prepares without a claim gets no handle with which to close the transaction."""
+    with FaultyBroker() as broker:
+        broker.on_frame = Frame.deliver_and_drop_reply
+        async with AsyncTally(broker.url, group="bank", shutdown_timeout_s=0.1) as tally:
+            engine = tally._runtime.engine
+            messages = [outgoing("orders", number) for number in range(2)]
+            preparing = asyncio.create_task(CrossShardPreparer(engine).prepare(messages, engine.loop.time() + 60))
+            await until(broker.in_doubt)
+            assert any(map(engine.is_open, broker.in_doubt()))
+            preparing.cancel()
+            await asyncio.wait([preparing])
+            assert not any(map(engine.is_open, broker.in_doubt()))

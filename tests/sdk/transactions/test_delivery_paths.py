@@ -9,7 +9,7 @@ import sqlalchemy
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 
-from tallymq import AsyncTally, ConfigurationError, DeliveryPath, Tally, Way
+from tallymq import AsyncTally, ConfigurationError, DeliveryPath, Tally
 from tests.support.nodes import Cluster
 from tests.support.sdk.banks import Bank, ask
 
@@ -83,17 +83,3 @@ def test_an_async_session_reports_its_delivery_path(url: str, expected: Delivery
         return way
 
     assert asyncio.run(spend()) is expected
-
-
-def test_the_earlier_names_of_delivery_path_still_work(bank: Bank) -> None:
-    engine = sqlalchemy.create_engine(f"sqlite:///{bank('lilei')}")
-    sessions = sessionmaker(engine)
-    with Tally("memory://", group="bank", checker=engine) as tally, sessions() as session:
-        with engine.connect() as connection, tally.transaction(connection) as tx:
-            tx.publish("transfers", b"")
-        tally.bind(sessions)
-        with session.begin():
-            tally.publish(session, "transfers", b"")
-        assert tx.way is tx.delivery_path is DeliveryPath.SERVICE
-        assert tally.way(session) is tally.delivery_path(session) is Way.SERVICE
-    assert Way is DeliveryPath

@@ -52,7 +52,7 @@ def retrying(monkeypatch):
 async def test_the_outbox_relay_is_cancelled_until_it_ends(retrying):
     background_sql = SimpleNamespace(run=lambda _steps: asyncio.sleep(0))
     engine = SimpleNamespace(settings=SimpleNamespace(mode=""), loop=asyncio.get_running_loop())
-    relay = Shipper(engine, background_sql, SimpleNamespace(group="bank"), None, None)
+    relay = Shipper(engine, background_sql, SimpleNamespace(group="bank"), None)
     relay.step, started = retrying
     relay.start()
     async with asyncio.timeout(DEADLINE_S):

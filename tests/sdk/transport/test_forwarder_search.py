@@ -38,6 +38,7 @@ class Gateway(Member, admin_pb2_grpc.AdminServicer):
         self.lacks = set()
         self.leaders = LEADERS
         self.heartbeat_ms = 3_600_000
+        self.node = ""
         self.peers = set()
         """The connections on which it was asked for a route."""
         self.watches = 0
@@ -55,6 +56,7 @@ class Gateway(Member, admin_pb2_grpc.AdminServicer):
             cluster="ours",
             forwards=True,
             heartbeat_ms=self.heartbeat_ms,
+            node=self.node,
             nodes=[pb.RouteNode(node=n, client_address=self._hidden, disconnected=n in self.lacks) for n in NODES],
             shards=[pb.RouteShard(shard=shard, leader=leader, term=1) for shard, leader in enumerate(self.leaders)],
             topics=[pb.RouteTopic(topic="t", queue_shards=[0])],
@@ -255,6 +257,7 @@ async def test_a_forwarder_that_pushes_no_routes_is_asked_again_before_it_is_lef
     monkeypatch.setattr(search, "HEAD_START_S", PATIENCE_S)
     for gateway in site.gateways:
         gateway.heartbeat_ms = 0
+        gateway.node = "forwarder"
     site.first.leaders = ("", "")
     with closing(Channels(None)) as channels:
         routes = Routes(site.seeds, channels, "always", watches=True)

@@ -7,14 +7,14 @@ import sqlite3
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
-from tallymq import AsyncTally, ConfigurationError, Decision, DeliveryPath, Tally, Unavailable
-from tallymq._transport import dial, fallback, keepalive, routes
-from tallymq._transport.channel import FORWARDING, Channels
+from tallymq import AsyncTally, ConfigurationError, Decision, DeliveryPath, Refused, Tally, Unavailable
+from tallymq._transport import dial, fallback, keepalive
+from tallymq._transport.channel import FORWARDING
 from tallymq._transport.routing.search import ForwarderSearch
 from tests.support.hidden import Hidden, hidden_cluster
 from tests.support.sdk.banks import Bank, ask
@@ -212,16 +212,6 @@ class Forwarding(Knowing):
         return reply
 
 
-async def test_a_load_balancer_gets_to_replace_a_node_that_cannot_forward() -> None:
-    async with serving(Knowing({0: "node-2"})) as first, serving(Forwarding({0: "node-2"})) as second:
-        with TcpProxy(first, second) as proxy, closing(Channels(None)) as channels:
-            table = routes.Routes((proxy.address,), channels, "always")
-            with suppress(ConfigurationError):
-                await table.refresh()
-            await table.refresh()
-            assert table.leaders == {0: proxy.address + FORWARDING}
-
-
 def test_a_wrong_mode_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ConfigurationError, match=r'forwarding is "auto".*not True'):
         Tally(forwarding=True)
@@ -230,10 +220,18 @@ def test_a_wrong_mode_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
         Tally()
 
 
-async def test_forced_forwarding_through_a_released_node_is_an_error() -> None:
-    async with serving(Advertising("a:1", "b:1")) as at, AsyncTally(f"tally://{at}", forwarding="always") as tally:
-        with pytest.raises(ConfigurationError, match="cannot forward"):
+async def test_a_server_that_is_too_old_is_refused_by_name() -> None:
+    class TooOld(Advertising):
+        async def Route(self, request, context):
+            reply = await super().Route(request, context)
+            reply.ClearField("node")
+            return reply
+
+    async with serving(TooOld("a:1", "b:1")) as at, AsyncTally(f"tally://{at}") as tally:
+        with pytest.raises(Refused, match=f"{at} is too old") as refused:
             await tally.publish("t", b"")
+    assert refused.value.name == "UPGRADE_UNFINISHED"
+    assert "Upgrade all nodes and gateways first" in refused.value.hint
 
 
 def publish_while(tally: Tally, topic: str, fault) -> list[str]:

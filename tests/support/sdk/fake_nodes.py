@@ -30,6 +30,7 @@ class Knowing(messaging_pb2_grpc.MessagingServicer):
         self.asked += 1
         self.topics = list(request.topics)
         return messaging_pb2.RouteReply(
+            node="node-1",
             cluster=self.cluster,
             shards=[messaging_pb2.RouteShard(shard=shard, leader=name, term=1) for shard, name in self.leaders.items()],
             # Two, since a client ignores the address that a single node advertises.
@@ -60,6 +61,7 @@ class Member(Knowing):
     async def Route(self, request, context):
         self.asked += 1
         return pb.RouteReply(
+            node="node-1",
             cluster="ours",
             nodes=[pb.RouteNode(node=name, client_address=at) for name, at in self.addresses.items()],
             shards=[pb.RouteShard(shard=0, leader=self.leader, term=self.term)],
@@ -87,6 +89,7 @@ class Advertising(Knowing):
     async def Route(self, request: messaging_pb2.RouteRequest, context: object) -> messaging_pb2.RouteReply:
         nodes = [messaging_pb2.RouteNode(node=f"node-{n}", client_address=at) for n, at in enumerate(self.addresses)]
         return messaging_pb2.RouteReply(
+            node="node-1",
             nodes=nodes,
             shards=[messaging_pb2.RouteShard(shard=0, leader=nodes[-1].node, term=1)],
             topics=[messaging_pb2.RouteTopic(topic="t", queue_shards=[0])],

@@ -34,7 +34,7 @@ def spend(tally: Tally, path: Path, topic: str, body: object, key: str = "") -> 
         with tally.transaction(connection) as tx:
             connection.execute("UPDATE account SET balance = balance - 1")
             tx.publish(topic, body, key=key)
-        return tx.way
+        return tx.delivery_path
 
 
 def put(path: Path, group: str, *messages: tuple[str, object, str]) -> None:
@@ -102,7 +102,7 @@ def give_the_relay_lock_to_another(path: Path) -> None:
 async def timed_spend(tally: AsyncTally, path: Path, topic: str = "t") -> DeliveryPath | None:
     async with aiosqlite.connect(path) as connection, tally.transaction(connection) as tx:
         tx.publish(topic, b"")
-    return tx.way
+    return tx.delivery_path
 
 
 def runtime_of(tally: AsyncTally) -> Runtime:

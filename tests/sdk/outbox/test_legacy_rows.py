@@ -1,4 +1,4 @@
-"""A relay waits a limited time for others' shipments that it may not decide, without blocking other topics."""
+"""Rows that an earlier release has sent as half messages are settled once, without blocking other topics."""
 
 import sqlite3
 from contextlib import closing
@@ -6,7 +6,9 @@ from contextlib import closing
 import pytest
 
 from tallymq import Tally
-from tallymq._outbox import halves
+from tallymq._produce.engine import Engine
+from tallymq.exceptions import refusal_error
+from tallymq._outbox import legacy_rows
 from tests.support.nodes import Cluster
 from tests.support.sdk.banks import Bank, ask
 from tests.support.sdk.outbox import FOR_EVER_S, Seen, client, put
@@ -17,12 +19,50 @@ LEFT = "SELECT row_id, refusal FROM tallymq_outbox"
 
 @pytest.fixture(autouse=True)
 def short_rest(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(halves, "SKIP_S", 0.5)
+    monkeypatch.setattr(legacy_rows, "SKIP_S", 0.5)
 
 
 def name_as(path: object, transactions: list[tuple[str, int]]) -> None:
     with closing(sqlite3.connect(str(path))) as connection, connection:
         connection.executemany("UPDATE tallymq_outbox SET txn_id = ? WHERE row_id = ?", transactions)
+
+
+@pytest.mark.parametrize("was_confirmed", [False, True])
+def test_the_rows_of_a_dead_shipper_arrive_once_and_before_later_ones(
+    cluster: Cluster, topic: str, bank: Bank, was_confirmed: bool
+) -> None:
+    path = bank("lilei")
+    put(path, "bank", *((topic, number, "a") for number in (1, 2, 3)))
+    with Tally(cluster.url, group="bank") as dead:
+        halves = [dead.prepare(topic, number, key="a") for number in (1, 2)]
+        if was_confirmed:
+            halves[0].commit()
+    name_as(path, [(half.id, number) for number, half in enumerate(halves, 1)])
+    with Seen(cluster, topic) as seen, client(cluster, path) as tally:
+        tally.start()
+        wait_for("the outbox empty", lambda: ask(path, LEFT) == [], FOR_EVER_S)
+        assert seen.wait(3) == [1, 2, 3]
+        assert tally.admin.describe_topic(topic).messages == 3
+
+
+def test_a_false_already_decided_reply_loses_nothing(
+    cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The marker stays, for a check to find."""
+    path = bank("lilei")
+    put(path, "bank", (topic, 1, "a"))
+    with Tally(cluster.url, group="bank") as dead:
+        half = dead.prepare(topic, 1, key="a")
+    name_as(path, [(half.id, 1)])
+
+    async def forgotten(*_: object) -> None:
+        raise refusal_error("HANDLE_EXPIRED")
+
+    monkeypatch.setattr(Engine, "decide", forgotten)
+    with client(cluster, path) as tally, Seen(cluster, topic) as seen:
+        tally.start()
+        wait_for("the outbox empty", lambda: ask(path, LEFT) == [], FOR_EVER_S)
+        assert seen.wait(1) == [1]
 
 
 @pytest.mark.long
@@ -69,7 +109,7 @@ def test_a_shipment_rolled_back_in_the_service_is_kept_and_can_be_resent(
 def test_a_shipment_undecided_for_too_long_is_set_aside(
     cluster: Cluster, topic: str, bank: Bank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(halves, "FOREIGN_S", 4.0)
+    monkeypatch.setattr(legacy_rows, "FOREIGN_S", 4.0)
     path = bank("lilei")
     numbers = [*range(1, 21)]
     put(path, "bank", *((topic, number, "") for number in [*numbers, 21]))

@@ -1,3 +1,0 @@
-"""The released import path of `tallymq.django.adapter`."""
-
-from tallymq.django.adapter import *  # noqa: F403
