@@ -223,7 +223,6 @@ class InboxOperations(Caller):
         Raises:
             UnknownGroup: There is no such group.
             UnknownTopic: There is no such topic.
-            UpgradeUnfinished: A repair needs 0.2.0 on all nodes, and `skip_held` needs 0.3.0.
 
         Example:
             found = tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db", repair=True)

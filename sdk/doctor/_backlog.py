@@ -70,7 +70,6 @@ def _waiting(dialect: str, table: str, group: str) -> Findings:
     is_old = f"refusal IS NULL AND created_ms < {CLOCK_MS[dialect]} - {STRANDED_MINUTES * 60_000}"
     counts = yield from _counts(table, "producer_group", is_old, group)
     fix = 'Run a client of that group with mode="outbox" whose database has this table. If one runs, read its log.'
-    fix += " A client before 0.3.0 cannot continue after a newer one that was killed."
     return [Finding("stranded", "error", f"Rows of {table} {WAITED}, by group: {counts}.", fix)] if counts else []
 
 
