@@ -49,7 +49,7 @@ def stuck_sagas(dialect: str, group: str) -> Findings:
     if "tallymq_saga" not in (yield from existing(dialect)):
         return []
     counts = yield from _counts("tallymq_saga", "saga_name", f"state = '{STUCK}'", group)
-    fix = "See them with `tallymq saga list`, remove the cause, and run `tallymq saga retry`."
+    fix = "See them with `tallymq saga list`, remove the cause, and run `tallymq saga retry` or `tallymq saga abort`."
     return [Finding("sagas", "error", f"Sagas are stuck: {counts}.", fix)] if counts else []
 
 

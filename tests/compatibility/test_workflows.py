@@ -112,3 +112,19 @@ def test_sagas_finish_on_migrated_tables_while_one_side_still_runs_the_release(a
         tables.migrate({}, "sqlite", shop.engine)
         with shop.running(PROGRAM, released, code=code), shop.running(PROGRAM, current):
             finish_sagas(shop, archive)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+def test_a_starter_of_the_last_release_follows_an_abort_and_a_close(tmp_path):
+    archive = recordings("sqlite.workflows.tar.xz")[-1]
+    code = export(archive.parent.name, tmp_path / "release")
+    with restored(archive, tmp_path) as shop:
+        shop.cli.run("saga abort second-step --yes", shop.database_url)
+        shop.cli.run("saga close first-step --reason settled --yes", shop.database_url)
+        with shop.running(PROGRAM, "starter", code=code), shop.running(PROGRAM, "participant"):
+            shop.wait_for_events("second-step: release", "second-step: failed", "first-step: reserve")
+            shop.wait_until_finished("shop", REPLIES)
+        assert shop.cli.run("saga show first-step", shop.database_url)["state"] == "closed"
+        assert [each for each in shop.events() if each.startswith("first-step")] == ["first-step: reserve"]
+        assert shop.events().count("second-step: failed") == 1

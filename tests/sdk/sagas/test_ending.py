@@ -7,15 +7,17 @@ from functools import partial
 import pytest
 
 from tallymq import Decline, Tally
+from tallymq._db.steps import now_ms
 from tallymq._relay.database import Database
 from tallymq.cli import saga as command
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
 from tallymq.sagas import ending, store
+from tallymq.sagas.pruning import finished_sagas
 from tests.support.ports import free_port
 from tests.support.sdk.adapters import ADD, bank_of
 from tests.support.sdk.driver_params import ONE_EACH
-from tests.support.sdk.sagas import HOUR_S, ONCE, step
+from tests.support.sdk.sagas import HOUR_S, ONCE, REPLIES, step
 from tests.support.waiting import WAIT_S
 
 pytestmark = [pytest.mark.sample(1, rest="long"), pytest.mark.usefixtures("clean_environment")]
@@ -141,6 +143,14 @@ def test_a_closed_saga_keeps_its_first_reason_and_runs_nothing_more(world, saga,
     assert "was closed, but its last command is now answered" in caplog.text
     listed = bare_cli("saga", "list", f"sqlite:///{world.shop_path}", "--state", "closed", "-o", "json")
     assert [each["id"] for each in listed.data] == ["it"]
+
+
+def test_a_closed_saga_is_pruned_like_a_finished_one(world, saga):
+    world.declare(step("a"))
+    world.start(id="it")
+    saga("close", "--reason", "by hand", "--yes")
+    finished = finished_sagas("shop", REPLIES, before_ms=now_ms() + 1)
+    assert Database(f"sqlite:///{world.shop_path}").ask(finished.delete_page) == 1
 
 
 @pytest.mark.parametrize("driver", ONE_EACH)
