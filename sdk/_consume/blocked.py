@@ -12,6 +12,7 @@ import math
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
+from enum import Enum, auto
 
 from tallymq._base.clock import monotonic
 from tallymq._base.tasks import end_tasks
@@ -46,9 +47,39 @@ MESSAGES_MAX = 10_000
 NAMED_SESSIONS_MAX = 5
 
 
+class _State(Enum):
+    """What a consumer expects of its next try. That decides how long the try waits for a row.
+
+    The state follows from two deadlines. BLOCKED never outlasts WARY, so with time alone a consumer goes from BLOCKED
+    through WARY to CLEAR. A try that is blocked leads from any state to BLOCKED.
+    """
+
+    CLEAR = auto()
+    """No block is expected: for WARY_S there was no start, redelivery or block.
+
+    Tries wait long, and on MySQL as long as the server allows. Invariant: a try begins with no message remembered.
+    """
+    WARY = auto()
+    """A block is likely, because a lost worker may have left its transaction open. A consumer starts in this state.
+
+    Tries wait long, and on MySQL pay two round trips for that limit. Invariant: as in CLEAR.
+    """
+    BLOCKED = auto()
+    """A message or a batch was blocked, and its next try is still to come.
+
+    Tries wait briefly, so that other keys go on. Only a try that looks for the blocking session waits long.
+    Invariant: the state lasts until each remembered message has expired. It ends early when the last of them gets
+    through, or fails for another reason.
+    """
+
+
 @dataclass(slots=True)
 class _Entry:
-    """One blocked message. Its times are on the monotonic clock."""
+    """One blocked message. Its times are on the monotonic clock.
+
+    It is *recent* at first, and *lasting* once it has been blocked for REPORT_S. It never becomes recent again. In
+    either state it *expires* if its next try does not come, and is then neither counted nor reported.
+    """
 
     since: float
     blocked_s: float = 0.0
@@ -56,6 +87,13 @@ class _Entry:
     expiry_time: float = math.inf
     sessions: frozenset[int] = frozenset()
     """The blocking sessions, as far as they are known."""
+
+    @property
+    def is_lasting(self) -> bool:
+        return self.blocked_s >= REPORT_S
+
+    def has_expired(self, now: float) -> bool:
+        return now >= self.expiry_time
 
 
 class BlockedMessages:
@@ -67,7 +105,7 @@ class BlockedMessages:
         """By message id, oldest first."""
         self._dialect = ""
         self._wary_until = monotonic() + WARY_S
-        self._short_until = 0.0
+        self._blocked_until = 0.0
         self._look_up_time = 0.0
         self._look_ups: set[asyncio.Task[None]] = set()
         self._warn_time = 0.0
@@ -82,11 +120,12 @@ class BlockedMessages:
         began = monotonic()
         if any(work.suspect or work.message.attempt > 1 for work in works):
             self._wary_until = began + WARY_S
-        if began >= self._short_until:
+        state = self._state(began)
+        if state is not _State.BLOCKED:
             self._entries.clear()
         look_up = self._start_look_up(works, began)
-        bound.is_wary = began < self._wary_until
-        bound.wait = SHORT if began < self._short_until and look_up is None else LONG
+        bound.is_wary = state is not _State.CLEAR
+        bound.wait = SHORT if state is _State.BLOCKED and look_up is None else LONG
         try:
             yield
         except Blocked as error:
@@ -101,21 +140,26 @@ class BlockedMessages:
             if look_up is not None:
                 look_up.cancel()
 
+    def _state(self, now: float) -> _State:
+        if now < self._blocked_until:
+            return _State.BLOCKED
+        return _State.WARY if now < self._wary_until else _State.CLEAR
+
     def _forget(self, works: Sequence[Work]) -> None:
         if self._entries:
             for work in works:
                 self._entries.pop(work.message.id, None)
             if not self._entries:
-                self._short_until = 0.0
+                self._blocked_until = 0.0
 
     def _note(self, works: Sequence[Work], error: Blocked, began: float) -> None:
         now = monotonic()
         self._dialect = error.dialect
         self._wary_until = now + WARY_S
-        self._short_until = max(self._short_until, now + SPLIT_S)
+        self._blocked_until = max(self._blocked_until, now + SPLIT_S)
         if len(works) > 1:
             return
-        self._entries = {name: each for name, each in self._entries.items() if each.expiry_time > began}
+        self._entries = {name: each for name, each in self._entries.items() if not each.has_expired(began)}
         entry = self._entries.setdefault(works[0].message.id, _Entry(since=began))
         if len(self._entries) > MESSAGES_MAX:
             del self._entries[next(iter(self._entries))]
@@ -124,8 +168,8 @@ class BlockedMessages:
         backoff_s = min(entry.blocked_s / 3, len(self._entries) * DELAY_S_PER_MESSAGE)
         error.delay_s = min(DELAY_S_MAX, max(DELAY_S_MIN, backoff_s))
         entry.expiry_time = now + error.delay_s + KEPT_S
-        self._short_until = max(self._short_until, entry.expiry_time)
-        if entry.blocked_s >= REPORT_S and (now >= self._warn_time or not entry.sessions <= self._warned_sessions):
+        self._blocked_until = max(self._blocked_until, entry.expiry_time)
+        if entry.is_lasting and (now >= self._warn_time or not entry.sessions <= self._warned_sessions):
             self._warn_time = now + WARN_INTERVAL_S
             self._warned_sessions = {session for each in self._entries.values() for session in each.sessions}
             log.warning("%s", *self.problems())
@@ -153,10 +197,10 @@ class BlockedMessages:
     def problems(self) -> tuple[str, ...]:
         """Return the problem for health, if a block has lasted. Thread-safe."""
         now = monotonic()
-        entries = [each for each in list(self._entries.values()) if now < each.expiry_time]
-        oldest_s = max((each.blocked_s for each in entries), default=0.0)
-        if oldest_s < REPORT_S:
+        entries = [each for each in list(self._entries.values()) if not each.has_expired(now)]
+        if not any(each.is_lasting for each in entries):
             return ()
+        oldest_s = max(each.blocked_s for each in entries)
         sessions = sorted({session for each in entries for session in each.sessions})[:NAMED_SESSIONS_MAX]
         count = "1 blocked message" if len(entries) == 1 else f"{len(entries)} blocked messages"
         problem = (
