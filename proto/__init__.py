@@ -11,7 +11,7 @@ The `*_pb2*` stubs are generated and committed; `make stubs` regenerates them.
 - Ids and queues: `derived_ids`, `request_ids`, `key_hashes`, and `favoured_queues` for messages without a key.
 - Security: `access_keys`, `credentials` and `certificates`.
 - Operating a cluster: `lag`, `node_setup` and `zones`.
-- Text: `parsing`, `config_text`, `timestamps` and `json_numbers`.
+- Text: `utf8`, `parsing`, `config_text`, `timestamps` and `json_numbers`.
 - `broker_logic` is the part of a broker that needs no server. `memory://` runs it too.
 
 `fingerprint.json` pins the field numbers. `vectors.json` and `client_vectors.json` are test vectors for clients.

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from tallymq._base.process_one import exit_on_sigterm
 from tallymq.proto.config_text import trimmed
+from tallymq.proto.utf8 import NotUtf8, utf8_text
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
@@ -178,7 +179,12 @@ def _join_request(given: argparse.Namespace, options: dict[str, str]) -> JoinArg
     """Return the join request of `--join` and its options. Raises SettingsError."""
     if given.token is None:
         raise SettingsError("--join needs the --token that `tallymq node add` printed")
-    token = sys.stdin.readline() if given.token == "-" else given.token  # noqa: S105 - says where to read it
+    token = given.token
+    if token == "-":  # noqa: S105 - says where to read it
+        try:
+            token = utf8_text(sys.stdin.buffer.readline(), "the token on standard input")
+        except NotUtf8 as error:
+            raise SettingsError(str(error)) from None
     return parse_join_arguments(given.join, token, _client_files(given), os.environ, options)
 
 

@@ -14,9 +14,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -85,15 +84,16 @@ func readToken(path string) (string, error) {
 		return "", err.(*fs.PathError).Err // The path is left out, in case it is the token itself.
 	}
 	defer file.Close()
-	decoded := transform.NewReader(file, unicode.BOMOverride(transform.Nop))
-	content, err := io.ReadAll(io.LimitReader(decoded, tokenFileBytesMax+1))
-	token := strings.TrimSpace(string(content))
+	content, err := io.ReadAll(io.LimitReader(file, tokenFileBytesMax+1))
+	token := strings.TrimSpace(strings.TrimPrefix(string(content), "\ufeff"))
 	if printed := printedKey.FindAllStringSubmatch(token, 2); len(printed) == 1 {
 		token = printed[0][1]
 	}
 	switch {
 	case err != nil:
 		return "", err
+	case !utf8.Valid(content) || slices.Contains(content, 0): // UTF-16 without a byte order mark can be valid UTF-8.
+		return "", fmt.Errorf("%s is not UTF-8, but UTF-16 or another encoding; convert it to UTF-8", path)
 	case token == "":
 		return "", errors.New("it is empty")
 	case len(content) > tokenFileBytesMax || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }):

@@ -18,7 +18,7 @@ func clientWithTokenFile(t *testing.T, content string) (*Client, error) {
 
 func TestTokenFileIsReadAsPeopleSaveIt(t *testing.T) {
 	for _, content := range []string{
-		"a:b", " a:b\r\n", "\ufeffa:b\n", "\xff\xfea\x00:\x00b\x00\n\x00",
+		"a:b", " a:b\r\n", "\ufeffa:b\n",
 		"User: bank\r\nAccess key:  a:b\r\n", `{"name": "bank", "access_key": "a:b"}`,
 	} {
 		c, err := clientWithTokenFile(t, content)
@@ -34,6 +34,13 @@ func TestBadTokenFileIsRefusedWithoutItsSecret(t *testing.T) {
 	}
 	_, err := readToken(t.TempDir() + "/id:secret")
 	equal(t, strings.Contains(err.Error(), "secret"), false)
+}
+
+func TestTokenFileInAnotherEncodingIsRefusedByName(t *testing.T) {
+	for _, content := range []string{"\xff\xfea\x00:\x00b\x00", "a\x00:\x00b\x00", "User: Zo\xeb\nAccess key: a:b"} {
+		c, err := clientWithTokenFile(t, content)
+		equal(t, strings.Contains(err.Error(), c.config.TokenFile+" is not UTF-8"), true)
+	}
 }
 
 func TestRejectionReadsTokenFileAgain(t *testing.T) {

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import json
 import os
 import re
 from collections.abc import Awaitable, Callable, Iterable
@@ -12,6 +11,7 @@ from pathlib import Path
 
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.credentials import ACCESS_KEY, CREDENTIAL_BYTES_MAX, JWT, KEY_ID
+from tallymq.proto.utf8 import NotUtf8, utf8_text
 
 CredentialFunction = Callable[[], str | Awaitable[str]]
 
@@ -19,9 +19,9 @@ VARIABLE = "TALLYMQ_CREDENTIAL"
 FILE_VARIABLE = "TALLYMQ_CREDENTIAL_FILE"
 FILE_BYTES_MAX = 1 << 16
 
-_BLANK = r"\s\u200b\ufeff"
-_PADDING = rf"[{_BLANK}\"'\u2018\u2019\u201c\u201d]*"
-_PASTED = re.compile(rf"{_PADDING}(?:(?i:bearer)[{_BLANK}]+)?([\w.:=+/-]+){_PADDING}")
+_PADDING = r"[\s\"']*"
+# A variable that was filled from a file has that file's byte order mark.
+_PASTED = re.compile(rf"\ufeff?{_PADDING}(?:(?i:bearer)\s+)?([\w.:=+/-]+){_PADDING}")
 _PRINTED = re.compile(rf'(?:^Access key:|"access_key":) *"?({KEY_ID.pattern}:\w+)', re.MULTILINE)
 """Matches an access key in the saved output of `tallymq user create`, as a table or as JSON."""
 _FORM_HINT = "Give an access key as KEYID:SECRET, as `tallymq user create` prints it, or a JWT, and nothing else."
@@ -41,10 +41,11 @@ class CredentialSource:
             return self.value
         try:
             with self.file.open("rb") as stream:
-                content = stream.read(FILE_BYTES_MAX)
+                text = utf8_text(stream.read(FILE_BYTES_MAX), f"The credential file {self.file}")
         except OSError as error:
             raise ConfigurationError(f"The credential file {self.file} cannot be read: {error.strerror}.") from None
-        text = content.decode(json.detect_encoding(content), "replace")
+        except NotUtf8 as error:
+            raise ConfigurationError(f"{error}.") from None
         printed = _PRINTED.findall(text)
         return checked(printed[0] if len(printed) == 1 else text, f"The credential file {self.file}")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import json
 import logging
 import threading
 from collections.abc import Callable
@@ -12,6 +11,7 @@ from pathlib import Path
 from tallymq._db import urls
 from tallymq._db.sources import Source
 from tallymq.exceptions import ConfigurationError
+from tallymq.proto.utf8 import NotUtf8, utf8_text
 
 log = logging.getLogger("tallymq.relay")
 
@@ -23,9 +23,11 @@ def read_url(path: Path) -> str:
     try:
         with path.open("rb") as stream:
             content = stream.read(FILE_BYTES_MAX + 1)
+        url = utf8_text(content, f"The database URL's file {path}").strip()
     except OSError as error:
         raise ConfigurationError(f"The database URL's file {path} cannot be read: {error.strerror}.") from None
-    url = content.decode(json.detect_encoding(content), "replace").strip()
+    except NotUtf8 as error:
+        raise ConfigurationError(f"{error}.") from None
     if len(content) > FILE_BYTES_MAX or not urls.is_url(url):
         raise ConfigurationError(f"The file {path} does not hold a database URL.", hint=urls.URL_HINT)
     return url

@@ -161,7 +161,8 @@ def _connect_mysql(dialect: Any, _record: object, positional: list[object], name
     with_tls = mysql_tls.connect_pymysql if dialect.driver == "pymysql" else mysql_tls.connect_and_verify
     connect = partial(with_tls, partial(dialect.connect, *positional))
     if dialect.driver in {"pymysql", "aiomysql"} and "password" in named:
-        return mysql_passwords.log_in(connect, **named)
+        # A copy, because SQLAlchemy may pass the same dictionary for each connection.
+        named = named | {"password": mysql_passwords.sent_as_utf8(named["password"])}
     return connect(**named)
 
 

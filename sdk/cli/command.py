@@ -215,7 +215,7 @@ def checked_tls(options: Mapping[str, Any]) -> Tls | None:
     for path in (tls.ca, tls.key, tls.certificate) if tls else ():
         try:
             if path is not None and b"-----BEGIN " not in Path(path).read_bytes():
-                raise Failure(Exit.USAGE, f"{path} is not a PEM file: it has neither a certificate nor a key.")
+                raise Failure(Exit.USAGE, f"{path} is not a PEM file: it has no certificate or key in UTF-8.")
         except OSError as error:
             raise Failure(Exit.USAGE, f"{path} cannot be read: {error.strerror}.") from error
     return tls

@@ -21,6 +21,7 @@ from tallymq._base.settings import Forwarding
 from tallymq.cli import values
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
+from tallymq.proto.utf8 import utf8_text
 
 FILE_BYTES_MAX = 1024 * 1024
 LOCK_WAIT_S = 3.0
@@ -100,8 +101,8 @@ def read_contexts() -> Contexts:
 def _parse(content: bytes) -> Contexts:
     if len(content) > FILE_BYTES_MAX:
         raise ValueError(f"it is larger than {size_text(FILE_BYTES_MAX)}")
-    # Unlike msgspec, json detects UTF-16 and a byte order mark, and reports line numbers.
-    parsed = json.loads(content, object_pairs_hook=_without_duplicates)
+    # Unlike msgspec, json reports line numbers.
+    parsed = json.loads(utf8_text(content, "it"), object_pairs_hook=_without_duplicates)
     entries = msgspec.convert(parsed, dict[str, Any]).get("contexts", {})
     for name, entry in entries.items() if isinstance(entries, dict) else ():
         try:

@@ -115,7 +115,7 @@ def publish(
     run.repeat_hint = "" if request_id else STORES_AGAIN
     if lines:
         with _input(run, file, "one message per line") as stream:
-            LinePublisher(run, publisher).publish(stream.read1)
+            LinePublisher(run, publisher).publish(stream.read1, str(file or "Standard input"))
         return
     if body is not None:
         content = body.encode("utf-8", "surrogateescape")

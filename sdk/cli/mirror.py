@@ -54,7 +54,7 @@ def _pem(path: str) -> str:
     except OSError as error:
         raise click.BadParameter(f"{path} cannot be read: {error.strerror}.") from None
     if b"-----BEGIN " not in content or len(content) > PEM_BYTES_MAX:
-        raise click.BadParameter(f"{path} is not a PEM file of at most {PEM_BYTES_MAX >> 10} KiB.")
+        raise click.BadParameter(f"{path} is not a PEM file of at most {PEM_BYTES_MAX >> 10} KiB, in UTF-8.")
     return content.decode("utf-8-sig", "replace")
 
 

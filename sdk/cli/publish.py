@@ -13,6 +13,7 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here
 from tallymq.cli.printer import Column
 from tallymq.proto.refusals import Error
+from tallymq.proto.utf8 import NotUtf8, utf8_text
 from tallymq.types import Receipt
 
 BATCH_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
@@ -50,42 +51,35 @@ def _choose_queue(run: Run, publisher: Publisher) -> None:
         raise refused_here(Error.UNKNOWN_TOPIC)
 
 
-def read_lines(read: Callable[[int], bytes]) -> Iterator[list[bytes]]:
-    """Yield the lines that each `read` completes, without their endings. Raises Failure.
+def read_lines(read: Callable[[int], bytes], name: str) -> Iterator[list[bytes]]:
+    """Yield the lines that each `read` completes, without their endings. `name` names the input. Raises Failure.
 
     Holds at most one message's worth of an unfinished line.
     """
     unfinished = b""
-    for chunk in _chunks(read):
-        *lines, unfinished = (unfinished + chunk).split(b"\n")
-        yield [line.removesuffix(b"\r") for line in lines]
-        if len(unfinished) > BATCH_BYTES_MAX:
-            raise refused_here(Error.BATCH_TOO_LARGE)
-    if unfinished:
-        yield [unfinished.removesuffix(b"\r")]
-
-
-def _chunks(read: Callable[[int], bytes]) -> Iterator[bytes]:
-    """Yield the input as it arrives, without a byte order mark. UTF-16, which PowerShell writes, becomes UTF-8."""
-    marks = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+    next_line = 1
     try:
-        head = b""
-        while any(mark.startswith(head) for mark in marks) and (more := read(CHUNK_BYTES)):
-            head += more
-        if not head.startswith(marks[1:]):
-            if head:
-                yield head.removeprefix(codecs.BOM_UTF8)
-                yield from iter(lambda: read(CHUNK_BYTES), b"")
-            return
-        decoder = codecs.getincrementaldecoder("utf-16")()
-        while head:
-            yield decoder.decode(head).encode()
-            head = read(CHUNK_BYTES)
-        decoder.decode(b"", final=True)
-    except UnicodeDecodeError as error:
-        raise Failure(Exit.FAILURE, f"The input is not valid UTF-16: {error.reason}.", definite=True) from error
+        while chunk := read(CHUNK_BYTES):
+            content = unfinished + chunk
+            *lines, unfinished = content.split(b"\n")
+            # An unfinished line may end within a character, so it is checked later. A zero byte cannot wait, because
+            # in UTF-16 it belongs to the line end before it.
+            utf8_text(content if b"\0" in unfinished else content.removesuffix(unfinished), name, next_line)
+            next_line += len(lines)
+            yield [_body_of(line) for line in lines]
+            if len(unfinished) > BATCH_BYTES_MAX:
+                raise refused_here(Error.BATCH_TOO_LARGE)
+        if utf8_text(unfinished, name, next_line):
+            yield [_body_of(unfinished)]
+    except NotUtf8 as error:
+        raise Failure(Exit.FAILURE, f"{error}.", definite=True) from None
     except OSError as error:
         raise Failure(Exit.FAILURE, f"The input cannot be read: {error.strerror}.", definite=True) from error
+
+
+def _body_of(line: bytes) -> bytes:
+    # Where files were concatenated, any line may begin with a byte order mark.
+    return line.removeprefix(codecs.BOM_UTF8).removesuffix(b"\r")
 
 
 class LinePublisher:
@@ -101,11 +95,11 @@ class LinePublisher:
         self._stored = 0
         self._queue: object = None
 
-    def publish(self, read: Callable[[int], bytes]) -> None:
+    def publish(self, read: Callable[[int], bytes], name: str) -> None:
         """Publish until the input ends, and print the counts, also after a failure or Ctrl-C. Raises Failure."""
         try:
             _choose_queue(self._run, self._publisher)
-            for lines in read_lines(read):
+            for lines in read_lines(read, name):
                 for line in lines:
                     self._add(line)
                 # Send before the next read, which may wait for a slow writer.

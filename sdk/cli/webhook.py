@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, BinaryIO
@@ -14,6 +13,7 @@ from tallymq.cli.command import Group, Run, delete_each, parameters, pass_run, y
 from tallymq.cli.failure import after_change
 from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import duration, group_rate, length, show_duration, start_position, timeout, valid_text
+from tallymq.proto.utf8 import NotUtf8, utf8_text
 
 SECRET_FILE_BYTES_MAX = 1_024
 
@@ -59,9 +59,12 @@ _limits = parameters(
 def _secret(file: BinaryIO | None) -> str:
     if file is None:
         return new_webhook_secret()
-    content = file.read(SECRET_FILE_BYTES_MAX)
-    # PowerShell writes UTF-16, and `base64` breaks long lines.
-    secret = "".join(content.decode(json.detect_encoding(content), "replace").split())
+    try:
+        text = utf8_text(file.read(SECRET_FILE_BYTES_MAX), file.name)
+    except NotUtf8 as error:
+        raise click.BadParameter(f"{error}.", param_hint="--secret-file") from None
+    # `base64` breaks long lines.
+    secret = "".join(text.split())
     if not secret:
         raise click.BadParameter("the file is empty.", param_hint="--secret-file")
     return secret

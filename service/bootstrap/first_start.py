@@ -12,6 +12,7 @@ from pathlib import Path
 
 from tallymq.proto.config_text import trimmed
 from tallymq.proto.node_setup import TOKEN_FILE
+from tallymq.proto.utf8 import NotUtf8, utf8_text
 from tallymq.raftlog.storage.disk import synchronize_folder
 from tallymq.service.auth.tokens import Token, TokenUnreadable, parse
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
@@ -48,12 +49,12 @@ class FirstStart:
         """Return the token, without writing or connecting. Raises SettingsError."""
         settings, files = self._settings, self._files
         try:
-            token = parse(trimmed(self._token_file.read_text(encoding="utf-8", errors="replace")))
+            token = parse(trimmed(utf8_text(self._token_file.read_bytes(), self._token_file)))
             if files.data.is_dir():
                 files.check_is_empty()
         except TokenUnreadable as error:
             raise SettingsError(f"{self._token_file}: {error}") from None
-        except DirectoryUnusable as error:
+        except (DirectoryUnusable, NotUtf8) as error:
             raise SettingsError(str(error)) from None
         except OSError as error:
             raise SettingsError(f"cannot read {error.filename}: {error.strerror}") from None

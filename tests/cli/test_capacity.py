@@ -202,7 +202,7 @@ def test_a_bench_result_sets_the_cpu_cost(with_bench):
     assert "likely too large" in with_bench(BENCH | OF_NODES | {"busiest_node_cores": 0.1}).data["assumptions"][0]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_result_without_figures_of_the_nodes_is_taken_for_their_limit(with_bench, encoding):
     assert with_bench(json.dumps(BENCH).encode(encoding)).data["plan"]["cpu_us"] == 600
 
@@ -212,7 +212,8 @@ def test_a_result_without_figures_of_the_nodes_is_taken_for_their_limit(with_ben
     [
         (b"", "truncated"),
         (b"RUN  PER SECOND", "malformed"),
-        (b"\xff", "utf-8"),
+        (b"\xff", "is not UTF-8"),
+        ("{}".encode("utf-16-le"), "is not UTF-8"),
         (b'{"runs":' + b"[" * 100_000, "recursion"),
         ([], "Expected `object`"),
         ({"error": {}}, "kind"),

@@ -132,13 +132,18 @@ def test_a_damaged_file_can_be_bypassed(tallymq: Tallymq, file: Path, server: Ca
     assert (tallymq("--context", "", "topic", "list").code, tallymq("explain").code) == (0, 0)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_hand_written_file_is_read(bare_cli: Tallymq, file: Path, encoding: str) -> None:
     saved = {"server": " tally://a:1, b ", "tls_ca": "~/ca.pem", "tls_key": "me.pem"}
     write(file, json.dumps({"contexts": {"a": saved}}, indent=1).replace("\n", "\r\n").encode(encoding))
     (item,) = bare_cli("context", "list", "-o", "json").data
     assert item["servers"] == ["a:1", "b:7070"]
     assert (item["tls_ca"], item["tls_key"]) == (str(Path.home() / "ca.pem"), str(file.with_name("me.pem")))
+
+
+def test_a_file_in_utf_16_is_refused_by_name(bare_cli: Tallymq, file: Path) -> None:
+    write(file, "{}".encode("utf-16"))
+    assert f"{file} cannot be used: it is not UTF-8" in bare_cli("context", "list", "-o", "json").error["message"]
 
 
 def test_concurrent_editors_lose_nothing_and_keep_a_symbolic_link(file: Path, tmp_path: Path) -> None:

@@ -1,6 +1,5 @@
 """`message publish --lines` and `message consume`: order, counts, and nothing lost however they end."""
 
-import codecs
 import io
 import json
 import secrets
@@ -53,20 +52,37 @@ def consume(bare: Tallymq, topic: str, count: int) -> list[tuple[int, int]]:
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 3, 4096])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("text", ["a\n\n李 \U0001f600\n", "a\r\n\r\n李 \U0001f600\r\n", "a\n\r\n李 \U0001f600"])
 def test_lines_are_the_same_however_they_are_saved_and_read(text: str, encoding: str, chunk_bytes: int) -> None:
     stream = io.BytesIO(text.encode(encoding))
-    lines = [line for part in read_lines(lambda _: stream.read(chunk_bytes)) for line in part]
+    lines = [line for part in read_lines(lambda _: stream.read(chunk_bytes), "f") for line in part]
     assert lines == [b"a", b"", "李 \U0001f600".encode()]
 
 
-def test_an_endless_line_and_broken_utf_16_are_errors() -> None:
+def test_an_endless_line_is_an_error() -> None:
     with pytest.raises(Failure) as endless:
-        list(read_lines(lambda size: b"x" * size))
+        list(read_lines(lambda size: b"x" * size, "f"))
     assert endless.value.name == "BATCH_TOO_LARGE"
-    with pytest.raises(Failure, match="not valid UTF-16"):
-        list(read_lines(io.BytesIO(codecs.BOM_UTF16_LE + b"a").read))
+
+
+def test_no_byte_order_mark_of_concatenated_files_is_stored() -> None:
+    content = "a\n".encode("utf-8-sig") + "b".encode("utf-8-sig")
+    assert list(read_lines(io.BytesIO(content).read, "f")) == [[b"a"], [b"b"]]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "gbk"])
+@pytest.mark.parametrize("text", ["李\n", "a李\r\nb\r\n"])
+def test_no_line_of_another_encoding_is_passed_on(text: str, encoding: str) -> None:
+    with pytest.raises(Failure, match="orders is not UTF-8"):
+        next(read_lines(io.BytesIO(text.encode(encoding)).read, "orders"))
+
+
+@pytest.mark.parametrize("end", [b"", b"\n"])
+def test_a_later_line_that_is_not_utf_8_is_named(end: bytes) -> None:
+    stream = io.BytesIO(b"a\n\nb\ncaf\xe9" + end)
+    with pytest.raises(Failure, match="line 4 has bytes of another encoding"):
+        list(read_lines(lambda _: stream.read(3), "f"))
 
 
 @pytest.mark.parametrize(

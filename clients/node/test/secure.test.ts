@@ -46,12 +46,16 @@ test("a token's file is read as people save it", async (t) => {
   const tokenFile = `${process.env.TEST_CERTIFICATES}/saved`;
   const key = process.env.TEST_TOKEN;
   const printed = `User: root\r\nAccess key:  ${key}\r\n`;
-  for (const content of [`"${key}"`, printed, `{"access_key": "${key}"}`, Buffer.from(`\ufeff${printed}`, "utf16le")]) {
+  for (const content of [`"${key}"`, printed, `{"access_key": "${key}"}`, `\ufeff${printed}`]) {
     writeFileSync(tokenFile, content);
     await assert.doesNotReject(Service.start(t, "driver", { tls, tokenFile }));
   }
   writeFileSync(tokenFile, printed + printed);
   await assert.rejects(Service.start(t, "driver", { tls, tokenFile }), /saved must hold one access key/);
+  for (const mark of ["", "\ufeff"]) {
+    writeFileSync(tokenFile, mark + printed, "utf16le");
+    await assert.rejects(Service.start(t, "driver", { tls, tokenFile }), /saved is not UTF-8/);
+  }
 });
 
 test("half-written files leave the last token and certificate in use", async (t) => {

@@ -177,12 +177,13 @@ def mysql_source(url: urls.DatabaseUrl, **arguments: object) -> Source:
         "connect_timeout": options.pop("connect_timeout", CONNECT_TIMEOUT_S),
     }
     database = unquote(parts.path.removeprefix("/"))
+    utf8_settings = settings | {"password": mysql_passwords.sent_as_utf8(settings["password"])}
     connect: Callable[..., Any]
     if _installed("pymysql"):
         import pymysql
 
         with_tls = partial(mysql_tls.connect_pymysql, pymysql.connect)
-        connect = partial(mysql_passwords.log_in, with_tls, database=database or None, **settings, **options)
+        connect = partial(with_tls, database=database or None, **utf8_settings, **options)
     elif _installed("MySQLdb"):
         import MySQLdb
 
@@ -196,9 +197,7 @@ def mysql_source(url: urls.DatabaseUrl, **arguments: object) -> Source:
     if any(name.startswith("ssl") and name != "ssl_disabled" for name in options):
         source.open_for_async = _refuse_aiomysql
     elif _installed("aiomysql"):
-        source.open_for_async = partial(
-            mysql_passwords.log_in_async, mysql_tls.connect_aiomysql, db=database or None, **settings, **options
-        )
+        source.open_for_async = partial(mysql_tls.connect_aiomysql, db=database or None, **utf8_settings, **options)
     return source
 
 

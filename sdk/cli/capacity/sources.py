@@ -13,6 +13,7 @@ from tallymq._base.formats import size_text
 from tallymq.admin import HistorySample
 from tallymq.cli.bench.load.offer import Kind
 from tallymq.cli.capacity.model import Workload
+from tallymq.proto.utf8 import NotUtf8, utf8_text
 
 RESULT_BYTES_MAX = 16 << 20
 SLOWDOWN_MIN, SLOWDOWN_MAX = 0.001, 100_000
@@ -86,10 +87,8 @@ def _read(file: BinaryIO) -> _BenchResult:
     if len(content) > RESULT_BYTES_MAX:
         raise _bad(f"it is larger than {size_text(RESULT_BYTES_MAX)}")
     try:
-        # PowerShell redirects output as UTF-16, and some editors add a byte order mark.
-        text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
-        return msgspec.json.decode(text, type=_BenchResult)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        return msgspec.json.decode(utf8_text(content, file.name), type=_BenchResult)
+    except (msgspec.DecodeError, NotUtf8, RecursionError) as error:
         raise _bad(str(error)) from None
 
 

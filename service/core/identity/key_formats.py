@@ -13,7 +13,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from tallymq.proto.config_text import encoding_of, trimmed
+from tallymq.proto.config_text import trimmed
+from tallymq.proto.utf8 import NotUtf8, utf8_text
 
 BYTES_MAX = 1 << 20
 KEYS_MAX = 64
@@ -39,11 +40,19 @@ class IssuerKey(NamedTuple):
     algorithms: tuple[str, ...]
 
 
+def text_of(content: bytes, name: str = "it") -> str:
+    """Return the text of a file or a reply. Raises KeysUnusable."""
+    try:
+        return utf8_text(content, name)
+    except NotUtf8 as error:
+        raise KeysUnusable(str(error)) from None
+
+
 def parse_keys(content: bytes) -> list[IssuerKey]:
     """Return the signature keys. Symmetric, weak and damaged ones have no algorithms. Raises KeysUnusable."""
     if len(content) > BYTES_MAX:
         raise KeysUnusable(f"it is larger than {BYTES_MAX >> 20} MiB")
-    text = trimmed(content.decode(encoding_of(content), "replace"))
+    text = trimmed(text_of(content))
     if not text:
         raise KeysUnusable("it is empty")
     is_pem = "-----BEGIN " in text and not text.startswith(("{", "["))
@@ -60,7 +69,7 @@ def _from_pem(text: str) -> Iterator[IssuerKey]:
         if "PRIVATE" in label:
             raise KeysUnusable(_PRIVATE)
         # A key that was copied from JSON has escaped line ends.
-        body = re.sub(r"\\[nr]|[\s\u200b]", "", body)
+        body = re.sub(r"\\[nr]|\s", "", body)
         pem = f"-----BEGIN {label}-----\n{body}\n{end}\n".encode(errors="replace")
         try:
             key = x509.load_pem_x509_certificate(pem).public_key() if "CERT" in label else load_pem_public_key(pem)

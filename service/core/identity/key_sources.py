@@ -12,7 +12,7 @@ import jwt
 
 from tallymq.proto.credentials import JWT
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.identity.key_formats import BYTES_MAX, KeysUnusable
+from tallymq.service.core.identity.key_formats import BYTES_MAX, KeysUnusable, text_of
 
 FETCH_S_MAX = 5.0
 _TOKEN = re.compile(r"[!-~]{1,16384}")
@@ -75,7 +75,7 @@ class KeysUrl:
     def _headers(self) -> dict[str, str]:
         if self._token is None:
             return {}
-        token = read_file(self._token, "jwt_keys_token").decode("utf-8-sig", "replace").strip()
+        token = text_of(read_file(self._token, "jwt_keys_token"), "jwt_keys_token").strip()
         if not _TOKEN.fullmatch(token):
             raise KeysUnusable("jwt_keys_token must hold one token of up to 16,384 characters, and nothing else")
         if JWT.fullmatch(token) and _issuer_of(token) != self._issuer:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from array import array
 from itertools import accumulate
@@ -10,6 +9,7 @@ from typing import TypeVar
 
 import msgspec
 
+from tallymq.proto.utf8 import NotUtf8, utf8_text
 from tallymq.service.fronts.http.problems import malformed
 
 DEPTH_MAX = 64
@@ -26,20 +26,17 @@ _LONE_SURROGATE = re.compile(f"{_HIGH}(?!{_LOW})|{_LOW}(?<!{_HIGH}{_LOW})")
 
 def with_valid_text(raw: bytes) -> bytes:
     """Return JSON as UTF-8, with U+FFFD for invalid bytes and for the escapes of half a surrogate pair."""
-    text = raw.decode(json.detect_encoding(raw), errors="replace")
+    text = raw.decode(errors="replace")
     # Once escaped backslashes are spelled as numbers, every backslash begins an escape.
     return _LONE_SURROGATE.sub("\ufffd", text.replace("\\\\", "\\u005c")).encode()
 
 
 def parse_json(raw: bytes, kind: type[_Value]) -> _Value:
-    """Parse a request body in UTF-8, UTF-16 or UTF-32, with or without a byte order mark. Raises Refused."""
-    encoding = json.detect_encoding(raw)
+    """Parse a request body in UTF-8, with or without a byte order mark. Raises Refused."""
     try:
-        text = raw.decode(encoding)
-    except UnicodeDecodeError as error:
-        raise malformed(f"the body is not {encoding.upper()} at byte {error.start}: send JSON as UTF-8") from None
-    if encoding != "utf-8":
-        raw = text.encode()
+        raw = utf8_text(raw, "the body").encode()
+    except NotUtf8 as error:
+        raise malformed(str(error)) from None
     if _is_too_deep(raw):
         raise malformed(f"the JSON is nested more than {DEPTH_MAX} levels deep")
     try:

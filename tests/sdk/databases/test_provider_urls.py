@@ -230,24 +230,22 @@ def test_verifying_is_refused_on_a_system_without_authorities(trust):
             source_of(url)
 
 
-def new_user(mariadb, name, password, charset):
-    """Return the URL, without its scheme, of a user whose password was set by a client with this character set."""
+def new_user(mariadb, name, password):
+    """Return the URL, without its scheme, of a user whose password was set in UTF-8."""
     with mariadb.connect() as connection, connection.cursor() as cursor:
-        connection.set_character_set(charset)
+        connection.set_character_set("utf8mb4")
         cursor.execute(f"GRANT ALL ON bank.* TO {name}@localhost IDENTIFIED BY '{password}'")
     return f"://{name}:{quote(password)}@127.0.0.1:{mariadb.port}/bank"
 
 
 @pytest.mark.needs_mariadb
-@pytest.mark.parametrize(
-    ("name", "password", "charset"), [("a", "café", "utf8mb4"), ("b", "密码", "utf8mb4"), ("c", "café", "latin1")]
-)
-def test_a_mysql_password_need_not_be_ascii(mariadb, name, password, charset):
+@pytest.mark.parametrize(("name", "password"), [("a", "café"), ("b", "密码")])
+def test_a_mysql_password_need_not_be_ascii(mariadb, name, password):
     async def open_for_async_handler():
         _adapter, connection = await source_of(f"mysql{rest}").open_async()
         connection.close()
 
-    rest = new_user(mariadb, name, password, charset)
+    rest = new_user(mariadb, name, password)
     for scheme in ("mysql", "mysql+pymysql", "mysql+aiomysql"):
         assert answer(scheme + rest, "SELECT CURRENT_USER()") == f"{name}@localhost", scheme
     asyncio.run(open_for_async_handler())
@@ -274,7 +272,7 @@ print(json.dumps([connects(each) for each in sys.argv[1:]]))
 @pytest.mark.needs_mariadb
 @pytest.mark.needs_mysqlclient
 def test_mysqlclient_verifies_with_the_systems_authorities(mariadb, trust):
-    url = f"mysql{new_user(mariadb, 'd', 'café', 'utf8mb4')}?ssl-mode=VERIFY_IDENTITY"
+    url = f"mysql{new_user(mariadb, 'd', 'café')}?ssl-mode=VERIFY_IDENTITY"
     assert run_program(sys.executable, MYSQLCLIENT, url, url.replace("127.0.0.1", "127.1")) == [True, False]
     trust("other")
     assert run_program(sys.executable, MYSQLCLIENT, url) == [False]

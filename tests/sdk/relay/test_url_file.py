@@ -4,8 +4,10 @@ import pytest
 
 from tallymq._db.steps import Statement
 from tallymq._relay.database import Database
+from tallymq._relay.url_file import read_url
 from tallymq.cli.database_url import FILE_VARIABLE, URL_VARIABLE, url_reader
 from tallymq.cli.exits import Exit
+from tallymq.exceptions import ConfigurationError
 from tests.support.sdk.relay import on_postgresql
 
 
@@ -59,8 +61,15 @@ def test_a_wrong_file_is_named_without_a_password(file, bare_cli, monkeypatch):
     assert "takes the path of a file" in refusal()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_the_file_may_be_saved_as_windows_saves_it(file, encoding):
     url = "postgresql://bank:é@127.0.0.1/bank"
     file.write_bytes(f"{url}\r\n".encode(encoding))
     assert url_reader(())() == url
+
+
+def test_a_file_in_another_encoding_is_refused_by_name(file):
+    file.write_text("postgresql://bank:sécret@127.0.0.1/bank", "latin-1")
+    with pytest.raises(ConfigurationError, match=f"{file} is not UTF-8") as refused:
+        read_url(file)
+    assert "cret" not in str(refused.value)

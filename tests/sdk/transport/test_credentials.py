@@ -26,11 +26,19 @@ def token(**claims) -> str:
     return f"eyJhbGciOiJFUzI1NiJ9.{base64.urlsafe_b64encode(json.dumps(claims).encode()).decode().rstrip('=')}.c2ln"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_file_is_read_as_people_save_it(tmp_path, encoding):
     for text in (f"{KEY}\r\n\r\n", f' "{KEY}"\n', f"Bearer {KEY}\u00a0"):
         (tmp_path / "key").write_bytes(text.encode(encoding))
         assert credential_source(file=tmp_path / "key").read() == KEY
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-32", "latin-1"])
+def test_a_file_in_another_encoding_is_refused_by_name(tmp_path, encoding):
+    (tmp_path / "key").write_text(f"User: Zoë\nAccess key: {KEY}", encoding)
+    with pytest.raises(ConfigurationError, match=f"{tmp_path}/key is not UTF-8: line 1") as refused:
+        credential_source(file=tmp_path / "key")
+    assert SECRET not in str(refused.value)
 
 
 def test_an_argument_wins_over_the_environment(tmp_path, monkeypatch):

@@ -333,7 +333,9 @@ def test_the_program_joins_and_later_runs_by_its_data_directory_alone(
         monkeypatch.delenv(name)
     data = str(tmp_path / "data")
     listen = [part for key, address in ports.items() for part in ("--" + key.replace("_", "-"), address)]
-    monkeypatch.setattr(sys, "stdin", io.StringIO(token_of(authority).text + "\n"))
+    monkeypatch.setattr(
+        sys, "stdin", io.TextIOWrapper(io.BytesIO(f"{token_of(authority).text}\r\n".encode("utf-8-sig")))
+    )
     with join_server(authority) as served:
         first = read_settings(["--join", served.address, "--token", "-", "--data", data, *listen])
     assert (first.node, first.cluster, str(first.listen_peers)) == ("node-4", "bank", ports["listen_peers"])

@@ -124,7 +124,7 @@ def test_a_bad_file_is_refused_with_its_line(tmp_path: Path, text: str, line: in
 
 def test_a_file_that_is_no_text_names_the_line(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_bytes(b'node = "a"\n# \xff\n')
-    with pytest.raises(SettingsError, match="line 2: not UTF-8"):
+    with pytest.raises(SettingsError, match="is not UTF-8: line 2"):
         load(tmp_path / "node.toml", {}, {})
 
 

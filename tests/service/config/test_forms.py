@@ -27,13 +27,10 @@ def from_bytes(folder, content):
 @pytest.mark.parametrize(
     "content",
     [
-        *(f"\ufeff{CLEAN}".encode(each) for each in ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le")),
-        *(CLEAN.encode(each) for each in ("utf-16-le", "utf-16-be")),
-        *(CLEAN.replace("\n", each).encode() for each in ("\r\n", "\r", "\u00a0\n\u200b", "\n\ufeff")),
-        CLEAN.replace(" = ", "\u00a0=\u202f").encode(),
-        CLEAN.replace('"a"', "\u201ca\u201d").encode(),
+        CLEAN.encode("utf-8-sig"),
+        CLEAN.replace("\n", "\r\n").encode(),
         CLEAN.replace("shards = 2", 'Shards = "2"').encode(),
-        CLEAN.replace('"ann,ops team"', '[\n\u00a0"ann",\n  "ops team",\n]').encode(),
+        CLEAN.replace('"ann,ops team"', '[\n\t"ann",\n  "ops team",\n]').encode(),
     ],
     ids=lambda _: "",
 )
@@ -42,6 +39,17 @@ def test_a_file_reads_the_same_however_it_was_saved(tmp_path, content):
     assert settings == from_bytes(tmp_path, CLEAN.encode())
     assert settings.data == Path("/srv/a\u00a0\u201cb\u201d#c")
     assert JoiningFiles(tmp_path).setting("node") == "a"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+def test_a_file_in_another_encoding_is_refused_by_name(tmp_path, encoding):
+    with pytest.raises(SettingsError, match=r"node\.toml is not UTF-8: line 1 "):
+        from_bytes(tmp_path, CLEAN.encode(encoding))
+
+
+def test_curly_quotes_are_refused_with_their_line(tmp_path):
+    with pytest.raises(SettingsError, match=r"node\.toml, line 2: .* not curly ones"):
+        from_bytes(tmp_path, CLEAN.replace('"a"', "\u201ca\u201d").encode())
 
 
 FORMS = {

@@ -1,3 +1,4 @@
+import { isUtf8 } from "node:buffer";
 import { readFileSync } from "node:fs";
 import { describe, type Problems } from "../common/problems.js";
 import { check, type Settings } from "../common/settings.js";
@@ -65,9 +66,11 @@ export class Tokens {
 
 function readToken(path: string): string {
   const bytes = readFileSync(path);
-  // PowerShell's `>` writes UTF-16.
-  const isUtf16 = bytes[0] === 0xff && bytes[1] === 0xfe;
-  const text = bytes.toString(isUtf16 ? "utf16le" : "utf8").trim();
+  // UTF-16 without a byte order mark can be valid UTF-8, but has zero bytes.
+  const isText = isUtf8(bytes) && !bytes.includes(0);
+  check(isText, `${path} is not UTF-8, but UTF-16 or another encoding; convert it to UTF-8.`);
+  // This drops a byte order mark too.
+  const text = bytes.toString().trim();
   const printed = [...text.matchAll(PRINTED_KEY)];
   const match = printed.length === 1 ? printed[0] : BARE_TOKEN.exec(text);
   const token = match?.[1];

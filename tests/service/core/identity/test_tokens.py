@@ -154,9 +154,10 @@ async def test_the_token_for_the_keys_is_current_and_reaches_only_its_issuer(tmp
 def test_keys_are_read_as_people_save_them(tmp_path):
     certificate = Authority(tmp_path).issue("issuer").certificate.read_text()
     for text in (jwks(ISSUER), json.dumps(ISSUER.jwk), ISSUER.pem, json.dumps(ISSUER.pem), f"# 2027\n{certificate}"):
-        for encoding in ("utf-8-sig", "utf-16"):
-            (key,) = parse_keys(text.replace("\n", " \r\n").encode(encoding))
-            assert key.algorithms == ("ES256",)
+        (key,) = parse_keys(text.replace("\n", " \r\n").encode("utf-8-sig"))
+        assert key.algorithms == ("ES256",)
+        with pytest.raises(KeysUnusable, match="not UTF-8"):
+            parse_keys(text.encode("utf-16"))
 
 
 async def test_every_kind_of_key_verifies_and_a_damaged_one_is_reported(file):

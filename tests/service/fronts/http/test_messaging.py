@@ -63,8 +63,8 @@ async def test_a_delivery_time_holds_a_message_back(http: Http) -> None:
     assert (await http.send(f"{RECEIVE}/binary")).status == 204
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
-async def test_a_batch_takes_text_json_and_binary_bodies_in_any_unicode_encoding(http: Http, encoding: str) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+async def test_a_batch_takes_text_json_and_binary_bodies(http: Http, encoding: str) -> None:
     text = """{"messages": [\r\n
         {"topic": "orders", "body": "韩 [[[", "key": "k", "headers": {"A": "b"}},
         {"topic": "orders", "json": {"amount": 100.10, "n": 12345678901234567890}, "headers": null},
@@ -77,6 +77,14 @@ async def test_a_batch_takes_text_json_and_binary_bodies_in_any_unicode_encoding
     assert (first["body"], first["key"], first["headers"]) == ("韩 [[[", "k", {"A": "b"})
     assert (second["headers"], third["body"]) == ({"content-type": "application/json"}, "null")
     assert fourth["body_base64"] == "/wA="
+
+
+async def test_json_in_another_encoding_is_refused(http: Http) -> None:
+    for encoding in ("utf-16", "utf-16-be", "utf-32", "latin-1"):
+        text = '{"messages": [{"topic": "orders", "body": "café"}]}'
+        reply = await http.send("POST /v1/messages", data=text.encode(encoding))
+        assert reply.problem == (400, "MALFORMED_REQUEST")
+        assert b"the body is not UTF-8" in reply.body
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,5 @@
 package tallymq.internal.broker;
 
-import static java.nio.charset.StandardCharsets.UTF_16;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.FileInputStream;
@@ -56,7 +55,11 @@ public final class TokenFile implements Supplier<String> {
     private static String read(Path path) throws IOException {
         try (var file = new FileInputStream(path.toFile())) {
             byte[] bytes = file.readNBytes(BYTES_MAX + 1);
-            String text = decode(bytes).replace("\uFEFF", "").strip();
+            String text = new String(bytes, UTF_8).replace("\uFEFF", "").strip();
+            // Invalid bytes have become U+FFFD. UTF-16 without a byte order mark can be valid, but has zero bytes.
+            if (text.contains("\uFFFD") || text.contains("\0")) {
+                throw new IOException(path + " is not UTF-8, but UTF-16 or another encoding; convert it to UTF-8");
+            }
             if (text.isEmpty() || bytes.length > BYTES_MAX) {
                 throw new IOException(path + " is empty, or larger than " + BYTES_MAX + " bytes");
             }
@@ -69,11 +72,5 @@ public final class TokenFile implements Supplier<String> {
             }
             return text;
         }
-    }
-
-    /** PowerShell writes UTF-16, whose byte order mark begins with a byte that UTF-8 never has. */
-    private static String decode(byte[] bytes) {
-        boolean isUtf16 = bytes.length > 0 && Byte.toUnsignedInt(bytes[0]) >= 0xFE;
-        return new String(bytes, isUtf16 ? UTF_16 : UTF_8);
     }
 }
