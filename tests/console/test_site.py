@@ -18,40 +18,8 @@ from tallymq.service.fronts.http.console.visit import Action, Visit, url
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.types import Inherited
 from tallymq.txn.queries import lookup, transactions
+from tests.console.tab import FORM, Tab, bury, send
 from tests.service.fronts.http.client import http_node
-
-FORM = {"Content-Type": "application/x-www-form-urlencoded"}
-
-
-class Tab:
-    """Keeps cookies, and follows no redirect."""
-
-    def __init__(self, http) -> None:
-        self.http, self.cookies = http, {}
-
-    async def send(self, line, headers=(), **options):
-        cookie = {"Cookie": "; ".join(f"{name}={value}" for name, value in self.cookies.items())}
-        reply = await self.http.send(line, headers=cookie | dict(headers), allow_redirects=False, **options)
-        self.cookies |= dict(each.split(";")[0].split("=", 1) for each in reply.headers.getall("Set-Cookie", ()))
-        return reply
-
-    async def text(self, address):
-        reply = await self.send(f"GET {address}")
-        assert reply.status == 200, reply
-        return reply.body.decode()
-
-    async def post(self, address, headers=(), **fields):
-        token = re.search(r'name="csrf" value="(.*?)"', await self.text(url("login")))[1]
-        return await self.send(f"POST {address}", FORM | dict(headers), data=urlencode({"csrf": token, **fields}))
-
-    async def walk(self, address, pattern, label):
-        """Return the matches of a pattern on each page, following the link with this label."""
-        found = []
-        while address:
-            text = await self.text(address)
-            found.append(re.findall(pattern, text))
-            address = (link := re.search(rf'href="([^"]*)">{label}<', text)) and html.unescape(link[1])
-        return found
 
 
 @pytest.fixture
@@ -59,18 +27,6 @@ async def tab(tmp_path):
     async with http_node(tmp_path) as http:
         await http.ok("PUT /v1/topics/orders", json={"queue_count": 3})
         yield Tab(http)
-
-
-async def send(http, messages):
-    listed = [{"topic": "orders", **each} for each in messages]
-    return (await http.ok("POST /v1/messages", json={"messages": listed}))["message_ids"]
-
-
-async def bury(http, count):
-    while count:
-        receipts = [each["receipt"] for each in await http.receive("max_messages=1000&wait_ms=30000")]
-        await http.ok("POST /v1/nack", json={"receipts": receipts, "dead_letter": True})
-        count -= len(receipts)
 
 
 def search_briefly(monkeypatch):

@@ -18,7 +18,8 @@ from tallymq.service.core.operations.retries import Repeat
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.fronts.http.admission import Admission, is_large
 from tallymq.service.fronts.http.api import ROUTES, path_pattern
-from tallymq.service.fronts.http.console.mount import CONSOLE_PATHS, FORM_BYTES_MAX, is_console
+from tallymq.service.fronts.http.console import FORM_BYTES_MAX
+from tallymq.service.fronts.http.console.mount import CONSOLE_PATHS, is_console
 from tallymq.service.fronts.http.guard import CALLER, SUPERVISOR_HEADER, supervisor_claim
 from tallymq.service.fronts.http.proxy_callers import ProxyCallers
 from tallymq.service.fronts.http.routes import MESSAGES_BODY_BYTES_MAX, Route, checked_text

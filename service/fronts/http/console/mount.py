@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from tallymq.service.core.api import Core
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.http.admission import STRANGER_BYTES_MAX, Admission
+from tallymq.service.fronts.http.console import FORM_BYTES_MAX
 
 if TYPE_CHECKING:
     from tallymq.service.fronts.http.console.site import Site
 
 CONSOLE_PATHS = r"/{path:(?:console(?:/[\s\S]*)?)?}"
-FORM_BYTES_MAX = 1 << 20
 
 
 def is_console(request: web.Request) -> bool:
@@ -42,7 +43,13 @@ class Console:
         site = await asyncio.shield(self._site)
         name = await site.name_of(self.core, request)
         bytes_max = STRANGER_BYTES_MAX if name is None else FORM_BYTES_MAX
-        return await self._admission.serve(request, name or "", bytes_max, partial(site.answer, self.core, request))
+        try:
+            return await self._admission.serve(request, name or "", bytes_max, partial(site.answer, self.core, request))
+        except Refused as refused:
+            # Other refusals are for load, and must stay cheap.
+            if refused.name != Error.REQUEST_TOO_LARGE or name is None:
+                raise
+            return await site.refuse_large_form(self.core, request)
 
 
 def _load_site() -> Site:

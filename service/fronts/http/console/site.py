@@ -14,13 +14,15 @@ from urllib.parse import parse_qsl, quote, unquote
 import structlog
 from aiohttp import web
 
+from tallymq._base.formats import size_text
 from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, clipped, from_exception
 from tallymq.service.core.identity.authenticator import protects_secrets
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.operations.retries import Repeat
-from tallymq.service.fronts.http.console import rendering
+from tallymq.service.fronts.http.console import FORM_BYTES_MAX, rendering
+from tallymq.service.fronts.http.console.actions import Submissions, carry_out, plan
 from tallymq.service.fronts.http.console.pages import NAVIGATION, ROUTES
 from tallymq.service.fronts.http.console.sessions import Sessions
 from tallymq.service.fronts.http.console.visit import Action, Done, Download, Page, Result, View, Visit, invalid, url
@@ -35,6 +37,7 @@ MESSAGE_BYTES_MAX = 1_000
 LOGIN, LOGOUT = url("login"), url("logout")
 
 _OWN_ADDRESS = re.compile(r"/(?:console/[a-z/-]+)?(?:\?[!-~]*)?")
+_REFERRER = re.compile(r"https?://[^/]+(/.*)")
 _TOKEN = re.compile(r"[\w-]{43}", re.ASCII)
 _Result = TypeVar("_Result")
 
@@ -47,6 +50,7 @@ class Site:
     def __init__(self) -> None:
         self._routes = {url(route.path): route for route in ROUTES}
         self._sessions = Sessions()
+        self._submissions = Submissions()
 
     async def name_of(self, core: Core | None, request: web.Request) -> str | None:
         """Return the caller's name before its form is read, or None if it has yet to sign in."""
@@ -74,6 +78,13 @@ class Site:
                 return await self._dispatch(core, exchange)
         except Refused as refused:
             return await exchange.show(View("error.html", {}), refused)
+
+    async def refuse_large_form(self, core: Core | None, request: web.Request) -> web.Response:
+        """Return the page for a form that was not read, because it exceeds `FORM_BYTES_MAX`."""
+        message = f"Nothing was changed: a form of the console takes at most {size_text(FORM_BYTES_MAX)}, URL-encoded."
+        hint = "Go back and shorten it. `tallymq message publish` sends larger messages."
+        refused = Refused(Error.REQUEST_TOO_LARGE, message=message, hint=hint)
+        return await _Exchange(request, core).show(View("error.html", {}), refused)
 
     async def _dispatch(self, core: Core, exchange: _Exchange) -> web.Response:
         request, token = exchange.request, exchange.cookie("session")
@@ -103,8 +114,45 @@ class Site:
         if isinstance(route, Page):
             if exchange.is_post:
                 raise MethodNotAllowed(["GET"])
-            return await exchange.respond(await _bounded(PAGE_S_MAX, route.show(visit)))
-        return await _act(route, visit, exchange)
+            return await _show(route, visit, exchange)
+        return await self._act(route, visit, exchange)
+
+    async def _act(self, action: Action, visit: Visit, exchange: _Exchange) -> web.Response:
+        back, failure = self._origin(exchange), None
+        if exchange.is_post:
+            try:
+                result = await self._submissions.once(
+                    action, visit, lambda: _bounded(ACTION_S_MAX, carry_out(action, visit, back))
+                )
+                return await exchange.respond(result)
+            except Refused as refused:
+                failure = Repeat.ACTS_AGAIN.applied_to(refused)
+        try:
+            prompt = await _bounded(PAGE_S_MAX, plan(action, visit, back))
+        except Refused as refused:
+            failure = failure or refused
+            if not visit.text("preview"):
+                raise failure from None
+            # The plan was rejected: show the first step again, with what was typed.
+            try:
+                prompt = await _bounded(PAGE_S_MAX, plan(action, visit.without("preview"), back))
+            except Refused:
+                raise failure from None
+        if isinstance(prompt, Done):
+            if failure is not None:
+                raise failure
+            return await exchange.respond(prompt)
+        form = {"path": url(action.path), "back": back, "form": secrets.token_hex(16), "bytes_max": FORM_BYTES_MAX}
+        return await exchange.show(View("prompt.html", {"prompt": prompt, **form}), failure)
+
+    def _origin(self, exchange: _Exchange) -> str:
+        """Return the address of the page from which an action was opened, with its filter and place, or ""."""
+        headers, address = exchange.request.headers, exchange.arguments.get("back", "")
+        referrer = _REFERRER.fullmatch(headers.get("Referer", ""))
+        if not address and referrer and headers.get("Sec-Fetch-Site", "same-origin") == "same-origin":
+            address = referrer[1]
+        is_page = isinstance(self._routes.get(address.partition("?")[0]), Page)
+        return address if is_page and _OWN_ADDRESS.fullmatch(address) else ""
 
     async def _login(self, core: Core, exchange: _Exchange) -> web.Response:
         target = exchange.arguments.get("next", "")
@@ -137,22 +185,17 @@ async def _identify(core: Core, exchange: _Exchange, headers: Sequence[str]) -> 
     return Visit(core, await core.forwarding.call(AccessAdmin.get_auth_status, principal), exchange.arguments)
 
 
-async def _act(action: Action, visit: Visit, exchange: _Exchange) -> web.Response:
-    failure = None
-    if exchange.is_post:
-        try:
-            return await exchange.respond(await _bounded(ACTION_S_MAX, action.run(visit)))
-        except Refused as refused:
-            failure = Repeat.ACTS_AGAIN.applied_to(refused)
+async def _show(page: Page, visit: Visit, exchange: _Exchange) -> web.Response:
     try:
-        prompt = await _bounded(PAGE_S_MAX, action.ask(visit))
+        return await exchange.respond(await _bounded(PAGE_S_MAX, page.show(visit)))
     except Refused as refused:
-        if failure is not None or not visit.text("preview"):
-            raise failure or refused from None
-        # The plan was rejected: show the first step again, with what was typed.
-        failure, visit.arguments = refused, {**visit.arguments, "preview": ""}
-        prompt = await _bounded(PAGE_S_MAX, action.ask(visit))
-    return await exchange.show(View("prompt.html", {"prompt": prompt, "path": url(action.path)}), failure)
+        # An error that a retry may cure has nothing to do with what was typed, and a second wait would not help.
+        if refused.row.retryable or not any(map(visit.text, page.filters)):
+            raise
+        with suppress(Refused):
+            if isinstance(view := await _bounded(PAGE_S_MAX, page.show(visit.without(*page.filters))), View):
+                return await exchange.show(view, refused)
+        raise
 
 
 async def _bounded(seconds: float, work: Awaitable[_Result]) -> _Result:
@@ -217,7 +260,8 @@ class _Exchange:
     def redirect(self, done: Done, session: str | None = None) -> web.Response:
         response = web.Response(status=303, headers=rendering.HEADERS | {"Location": done.to})
         if done.message:
-            self._set_cookie(response, "message", quote(clipped(done.message, MESSAGE_BYTES_MAX), safe=""))
+            message = f"{done.tone}:{clipped(done.message, MESSAGE_BYTES_MAX)}"
+            self._set_cookie(response, "message", quote(message, safe=""))
         if session is not None:
             self._set_cookie(response, "session", session)
         return response
@@ -225,6 +269,7 @@ class _Exchange:
     async def show(self, view: View, error: Refused | None = None) -> web.Response:
         # A refresh in another tab must not take the message.
         message = "" if "X-Refresh" in self.request.headers else unquote(self.cookie("message"))
+        tone, _, flash = message.partition(":")
         frame = {
             "visit": self.visit,
             "cluster": self._core.cluster_name if self._core else "",
@@ -233,7 +278,8 @@ class _Exchange:
             "section": self.section,
             "has_session": self.has_session,
             "csrf": self._csrf,
-            "flash": message,
+            "flash": flash,
+            "flash_tone": "good" if tone == "good" else "warn",
             "error": error,
         }
         response = await rendering.html(view.template, frame | dict(view.values), status_of(error) if error else 200)

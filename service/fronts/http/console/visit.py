@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+import hashlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, TypeVar
@@ -63,6 +65,16 @@ class Visit:
         """Return some arguments, to pass them on in a link or a form."""
         return {name: self.text(name) for name in names}
 
+    def without(self, *names: str) -> Visit:
+        """Return this visit as if it lacked some arguments."""
+        other = copy.copy(self)
+        other.arguments = {name: value for name, value in self.arguments.items() if name not in names}
+        return other
+
+    def is_edited(self, name: str) -> bool:
+        """Return whether a form has sent a field with another value than it showed, which is in `was_NAME`."""
+        return name in self.arguments and self.text(name) != self.arguments.get(f"was_{name}")
+
     def confirm_name(self, name: str) -> None:
         """Raise Refused unless the user has typed the name into the field of `deletion_prompt`."""
         if self.text("confirm") != name:
@@ -98,6 +110,8 @@ class Done(NamedTuple):
 
     to: str
     message: str = ""
+    tone: Literal["good", "warn"] = "good"
+    """It is "good" only if all that was asked for has happened."""
 
 
 class Download(NamedTuple):
@@ -131,13 +145,21 @@ class Prompt:
     title: str
     button: str
     back: str
-    """Where Cancel leads."""
+    """Where Cancel leads. The page from which the action was opened takes its place, also in the action's `Done`."""
     plan: Sequence[str] = ()
     fields: Sequence[Field] = ()
     hidden: Mapping[str, object] = field(default_factory=dict)
     is_destructive: bool = False
     is_preview: bool = False
     """True for a first step, whose button only asks for the plan."""
+    warnings: Sequence[str] = ()
+    basis: object = None
+    """The values on which the plan rests. If their `repr` changes before the form is sent, a new plan is shown."""
+
+    @property
+    def basis_digest(self) -> str:
+        """What the form carries of `basis`."""
+        return hashlib.sha256(ascii(self.basis).encode()).hexdigest()[:32]
 
 
 def deletion_prompt(visit: Visit, kind: str, name: str, back: str, plan: Sequence[str]) -> Prompt:
@@ -153,13 +175,18 @@ class Page:
     path: str
     section: str
     show: Callable[[Visit], Awaitable[Result]]
+    filters: tuple[str, ...] = ()
+    """The fields of its form. If the page fails with them, it is shown without them, under the error."""
 
 
 @dataclass(frozen=True)
 class Action:
-    """A route whose GET shows a form, and whose POST carries it out. After an error the form is shown again."""
+    """A route whose GET shows a form, and whose POST carries it out. After an error the form is shown again.
+
+    A POST calls `ask` too, before `run`. `ask` returns `Done` if nothing is left to do.
+    """
 
     path: str
     section: str
-    ask: Callable[[Visit], Awaitable[Prompt]]
+    ask: Callable[[Visit], Awaitable[Prompt | Done]]
     run: Callable[[Visit], Awaitable[Result]]
