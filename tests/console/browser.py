@@ -1,5 +1,6 @@
 """Drives the console in Chromium."""
 
+import copy
 import os
 import shutil
 from collections.abc import Iterator
@@ -15,8 +16,16 @@ TIMEOUT_MS = 150_000
 """After a slow refresh, a live page waits up to a minute for the next."""
 MARKUP = "<img src=x id=injected>\"'><script>alert(1)</script>{{7*7}}"
 """Text that must stay text."""
-DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 375, "height": 740}
+DESKTOP, PHONE = {"width": 1280, "height": 800}, {"width": 390, "height": 740}
 _ARGUMENTS = ("--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+_PARTS = ".account p, .side a, main :is(tbody th, td, td small, a, button, input, select, textarea, .badge, time)"
+_OUT_OF_REACH = f"""() => [...document.querySelectorAll("{_PARTS}")].filter((each) => {{
+    const box = each.getBoundingClientRect();
+    if (!each.checkVisibility()) return !each.closest("[hidden], [type=hidden]");
+    if (box.width && (box.left < 0 || box.right > innerWidth)) return true;
+    return each.matches("td, th, .badge, .button") && each.scrollWidth > each.clientWidth + 1;
+}}).map((each) => each.outerHTML.slice(0, 200))"""
+"""Lists the cells, links and controls that are hidden, beside the screen or cut."""
 
 
 @contextmanager
@@ -36,9 +45,18 @@ class Console:
     def __init__(self, browser: Browser, address: str, **options: object) -> None:
         self.context = browser.new_context(base_url=address, **{"viewport": DESKTOP, **options})
         self.context.set_default_timeout(TIMEOUT_MS)
+        self.errors: list[str] = []
+        self._open_tab()
+
+    def other_tab(self) -> "Console":
+        """Return a second tab of this browser. It shares the cookies and `errors`."""
+        other = copy.copy(self)
+        other._open_tab()
+        return other
+
+    def _open_tab(self) -> None:
         self.page = self.context.new_page()
         self.main = self.page.locator("main")
-        self.errors: list[str] = []
         self.page.on("console", lambda each: each.type == "error" and self.errors.append(each.text))
         self.page.on("pageerror", lambda error: self.errors.append(str(error)))
         self.page.on("dialog", lambda dialog: (self.errors.append("a dialog opened"), dialog.dismiss()))
@@ -48,10 +66,19 @@ class Console:
 
     def click(self, name: str, within: Locator | None = None) -> None:
         """Press a link or button of the page's content, and wait for the next page."""
-        area = within or self.main
-        target = area.get_by_role("link", name=name, exact=True).or_(area.get_by_role("button", name=name, exact=True))
         with self.page.expect_navigation():
-            target.first.click()
+            self.control(name, within).click()
+
+    def double_click(self, name: str) -> None:
+        """Press a button twice, with the pause of a hand, and wait for the next page."""
+        with self.page.expect_navigation():
+            self.control(name).dblclick(delay=30)
+
+    def control(self, name: str, within: Locator | None = None) -> Locator:
+        """Return the first link or button of this name."""
+        area = within or self.main
+        link = area.get_by_role("link", name=name, exact=True)
+        return link.or_(area.get_by_role("button", name=name, exact=True)).first
 
     def fill(self, **values: str) -> None:
         """Set form fields by name."""
@@ -88,8 +115,14 @@ class Console:
         self.page.set_viewport_size(PHONE)
         self._check_axe({"resultTypes": ["violations"], "preload": False, "runOnly": ["color-contrast"]})
         self._save(f"{name}-phone")
-        assert self.page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"], "it scrolls sideways"
         self.page.emulate_media(color_scheme="light")
+        self.check_phone()
+
+    def check_phone(self) -> None:
+        """Check that a phone shows every cell, link and control without scrolling sideways."""
+        self.page.set_viewport_size(PHONE)
+        assert self.page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"], self.page.url
+        assert self.page.evaluate(_OUT_OF_REACH) == [], self.page.url
         self.page.set_viewport_size(DESKTOP)
 
     def _check_axe(self, options: dict[str, object]) -> None:

@@ -370,7 +370,7 @@ def test_the_keyboard_reaches_the_content_and_the_theme_is_remembered(console):
     keyboard.press("Tab")
     expect(console.page.get_by_role("link", name="Create a topic")).to_be_focused()
     keyboard.press("/")
-    expect(console.page.get_by_role("searchbox")).to_be_focused()
+    expect(console.page.get_by_label("Search for a key or an id")).to_be_focused()
     console.page.get_by_role("button", name="Dark theme").press("Enter")
     console.open("/console/nothing")
     console.fails(404, "no such page")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Mapping
+from contextvars import ContextVar
 from functools import cache
 from importlib import resources
 from typing import Any
@@ -14,8 +15,9 @@ from aiohttp import web
 
 from tallymq.proto import admin_pb2
 from tallymq.service.fronts.http.console.formats import FILTERS
+from tallymq.service.fronts.http.console.links import may_open
 from tallymq.service.fronts.http.console.records import body_of, preview_of
-from tallymq.service.fronts.http.console.visit import url
+from tallymq.service.fronts.http.console.visit import Visit, url
 
 STATIC_PREFIX = "/console/static/"
 HEADERS = {
@@ -31,10 +33,13 @@ HEADERS = {
 
 _PACKAGE = "tallymq.service.fronts.http.console"
 _TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+_VISIT = ContextVar[Visit | None]("visit")
+"""Whom a page is rendered for. Imported macros cannot see a template's values."""
 
 
 async def html(template: str, values: Mapping[str, Any], status: int = 200) -> web.Response:
     """Render a template. That happens in a thread, because compiling one would stall the node's event loop."""
+    _VISIT.set(values["visit"])
     text = await asyncio.to_thread(lambda: _environment().get_template(template).render(values))
     return web.Response(status=status, text=text, content_type="text/html", headers=HEADERS)
 
@@ -69,4 +74,5 @@ def _environment() -> jinja2.Environment:
     )
     environment.filters.update(FILTERS, body=body_of, preview=preview_of)
     environment.globals.update(url=url, static=_static_url, pb=admin_pb2)
+    environment.globals["may_open"] = lambda address: may_open(_VISIT.get(), address)
     return environment

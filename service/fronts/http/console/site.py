@@ -166,19 +166,18 @@ class Site:
             return await exchange.show(form)
         credential = exchange.arguments.get("credential", "").strip()
         try:
-            visit = await _bounded(PAGE_S_MAX, _identify(core, exchange, [f"Bearer {credential}"]))
-            if visit.principal.credential in ("", "certificate"):
-                raise Refused(
-                    Error.UNAUTHENTICATED, "this is neither an access key, ID:SECRET, nor a token of the issuer"
-                )
+            visit = await _bounded(PAGE_S_MAX, _identify(core, exchange, [f"Bearer {credential}"], signs_in=True))
         except Refused as refused:
             return await exchange.show(form, refused)
         self._sessions.close(exchange.cookie("session"))
         return exchange.redirect(Done(target), session=self._sessions.open(visit.principal.name, credential))
 
 
-async def _identify(core: Core, exchange: _Exchange, headers: Sequence[str]) -> Visit:
+async def _identify(core: Core, exchange: _Exchange, headers: Sequence[str], *, signs_in: bool = False) -> Visit:
     principal = await core.authenticator.authenticate(exchange.request[CALLER], headers)
+    if signs_in and principal.credential in ("", "certificate"):
+        message = "This is neither an access key nor a token of the cluster's issuer."
+        raise Refused(Error.UNAUTHENTICATED, message=message, hint="Paste the whole key, in the form `ID:SECRET`.")
     if principal.is_public and not principal.name:
         # Such a caller may get the status below, and yet nothing that a page shows.
         await core.broker.route(principal)

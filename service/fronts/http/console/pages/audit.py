@@ -24,4 +24,4 @@ async def _list(visit: Visit) -> View:
     return View("audit.html", {"reply": reply, "filters": visit.kept(*_FILTERS)})
 
 
-ROUTES = (Page("audit", "audit", _list),)
+ROUTES = (Page("audit", "audit", _list, _FILTERS),)

@@ -29,4 +29,4 @@ async def _close(visit: Visit) -> Done:
     return Done(url("connections"), f"Connections closed: {reply.count:,}.{missing}")
 
 
-ROUTES = (Page("connections", "connections", _list), Action("connections/close", "connections", _ask, _close))
+ROUTES = (Page("connections", "connections", _list, _FILTERS), Action("connections/close", "connections", _ask, _close))

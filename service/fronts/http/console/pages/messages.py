@@ -177,7 +177,7 @@ def _headers(text: str) -> Mapping[str, str]:
 
 
 ROUTES: tuple[Page | Action, ...] = (
-    Page("messages", "topics", _browse),
+    Page("messages", "topics", _browse, ("queue", "offset")),
     Page("message", "topics", _show),
     Page("message/body", "topics", _download),
     Action("topic/publish", "topics", _ask_publish, _publish),

@@ -28,7 +28,7 @@ _NOT_FOUND = (Error.UNKNOWN_TRANSACTION, Error.UNKNOWN_MESSAGE, Error.PERMISSION
 async def _search(visit: Visit) -> View | Done:
     key = visit.text("q")
     if not key:
-        return Done(url("transactions"))
+        return View("search.html", {})
     is_id, goes_on = bool(_ID.fullmatch(key)), bool(visit.text("at") or visit.text("after"))
     if is_id and not goes_on and (page := await _page_of(visit, bytes.fromhex(key))):
         return Done(url(page, id=key.lower()))
@@ -123,4 +123,4 @@ async def _topics(visit: Visit) -> AsyncGenerator[pb.Topic]:
         after = page[-1].name
 
 
-ROUTES = (Page("search", "transactions", _search),)
+ROUTES = (Page("search", "transactions", _search, ("q", "topic", "since")),)

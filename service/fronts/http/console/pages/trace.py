@@ -34,4 +34,4 @@ async def _trace(visit: Visit) -> View:
     return View("trace.html", {"search": search, "steps": steps})
 
 
-ROUTES = (Page("trace", "trace", _trace),)
+ROUTES = (Page("trace", "trace", _trace, ("q", "topic", "since", "until")),)

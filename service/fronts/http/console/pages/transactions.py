@@ -99,7 +99,7 @@ def _address(visit: Visit) -> str:
 
 
 ROUTES: tuple[Page | Action, ...] = (
-    Page("transactions", "transactions", _list),
+    Page("transactions", "transactions", _list, ("group", "older_than")),
     Page("transaction", "transactions", _show),
     Action("transaction/check", "transactions", _ask_check, _check),
     Action("transaction/commit", "transactions", partial(_ask_decide, True), partial(_decide, True)),
