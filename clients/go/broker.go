@@ -163,6 +163,10 @@ func (b *broker) ask(ctx context.Context, turn int, topics []string) (*pb.RouteR
 				defer time.AfterFunc(slowHedgeAfter, func() { b.doubt(address) }).Stop()
 				err := b.call(ctx, target{address: address}, pb.Messaging_Route_FullMethodName,
 					&pb.RouteRequest{Topics: topics}, reply)
+				if err == nil && reply.HeartbeatMs == 0 {
+					// Such a server would silently ignore options that this client relies on. Later ones refuse what they lack.
+					err = &Error{Name: "UPGRADE_UNFINISHED", Message: address + " is too old for this client.", Hint: serversFirst, definite: true}
+				}
 				answers <- answer{reply, address, err, time.Since(began)}
 			}()
 		}
@@ -171,7 +175,7 @@ func (b *broker) ask(ctx context.Context, turn int, topics []string) (*pb.RouteR
 		case a := <-answers:
 			if a.err == nil {
 				b.clusterName.Store(&a.reply.Cluster)
-				b.noteAnswer(a.reply, a.took)
+				b.noteAnswer(a.took)
 				b.setClock(a.reply.TimeMs, false)
 				return a.reply, a.address, nil
 			}

@@ -20,7 +20,7 @@ var (
 	ErrOutcomeUnknown = errors.New("tallymq: the outcome is unknown")
 	// ErrUnavailable means that the broker did not take the request in time. The call can be repeated. If the
 	// caller's context has ended the wait, the error matches the context's error too.
-	ErrUnavailable = errors.New("tallymq: the cluster is unavailable") // Alerts match the released text.
+	ErrUnavailable = errors.New("tallymq: the cluster is unavailable") // Alerts match this text.
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("tallymq: the client is closed")
 	// ErrInvalidMessage means that a message exceeds a limit or has an illegal field.
@@ -40,6 +40,9 @@ var (
 	// ErrAlreadyRolledBack means that a half message cannot be committed, because it has been rolled back.
 	ErrAlreadyRolledBack error = &Error{Name: "ALREADY_ROLLED_BACK", Message: "The transaction was rolled back before."}
 )
+
+// serversFirst is the hint for a server that lacks something which this client needs.
+const serversFirst = "Upgrade all nodes and gateways first, then the clients."
 
 // Error is a refusal by the broker. errors.Is compares two of them by Name.
 type Error struct {
@@ -102,7 +105,7 @@ func statusError(err error) *Error {
 		}
 	}
 	if state.Code() == codes.Unimplemented {
-		return &Error{Name: "UNIMPLEMENTED", Message: state.Message(), definite: true}
+		return &Error{Name: "UNIMPLEMENTED", Message: state.Message() + ".", Hint: serversFirst, definite: true}
 	}
 	return &Error{Name: "UNREACHABLE", Message: state.Message(), retryable: true}
 }

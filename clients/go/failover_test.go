@@ -3,6 +3,7 @@ package tallymq
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"slices"
@@ -128,7 +129,7 @@ func (s *balancedServers) Route(ctx context.Context, _ *pb.RouteRequest) (*pb.Ro
 	if slices.Index(s.callers, caller.Addr.String()) >= 2 {
 		shard.Leader = "node-1"
 	}
-	return &pb.RouteReply{Shards: []*pb.RouteShard{shard}}, nil
+	return &pb.RouteReply{HeartbeatMs: 2000, Shards: []*pb.RouteShard{shard}}, nil
 }
 
 func TestAClientLeavesAServerThatKnowsNoLeader(t *testing.T) {
@@ -155,6 +156,32 @@ func TestAClientLeavesAServerThatKnowsNoLeader(t *testing.T) {
 	}
 }
 
+// oldServer answers as a release that pushes no routes, and would ignore options.
+type oldServer struct {
+	pb.UnimplementedMessagingServer
+}
+
+func (oldServer) Route(context.Context, *pb.RouteRequest) (*pb.RouteReply, error) {
+	return &pb.RouteReply{Shards: []*pb.RouteShard{{Leader: "node-1", Term: 1}}}, nil
+}
+
+func TestAServerThatIsTooOldIsRefusedByName(t *testing.T) {
+	t.Parallel()
+	listener := listen(t)
+	server := grpc.NewServer()
+	pb.RegisterMessagingServer(server, oldServer{})
+	go server.Serve(listener)
+	defer server.Stop()
+	address := listener.Addr().String()
+	client, err := NewClient(Config{Nodes: []string{address}, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close(t.Context())
+	_, err = client.Publish(t.Context(), Message{Topic: "orders"})
+	equal(t, fmt.Sprint(err), "tallymq: UPGRADE_UNFINISHED: "+address+" is too old for this client. "+serversFirst)
+}
+
 // gateway answers for two shards whose leaders the client cannot reach. It notes each connection.
 type gateway struct {
 	pb.UnimplementedMessagingServer
@@ -177,7 +204,7 @@ func (g *gateway) Route(ctx context.Context, _ *pb.RouteRequest) (*pb.RouteReply
 	}
 	isLost := g.lacksLeader(slices.Index(g.callers, caller.Addr.String()))
 	return &pb.RouteReply{
-		Forwards: true,
+		HeartbeatMs: 2000,
 		Nodes: []*pb.RouteNode{
 			{Node: "node-1", ClientAddress: "127.0.0.1:1"},
 			{Node: "node-2", ClientAddress: "127.0.0.1:2", Disconnected: isLost},
@@ -252,7 +279,7 @@ func TestSlowAnswersOfAGatewayThatHasLostALeaderDoNotDelayTheSearch(t *testing.T
 	b := forwardThrough(t, g, func(b *broker) bool { return b.route != nil }).broker
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.noteAnswer(&pb.RouteReply{HeartbeatMs: 2000}, busyAnswer)
+	b.noteAnswer(busyAnswer)
 	b.learn(b.route, b.entry)
 	if limit := b.cutOffLimit(); limit >= patience {
 		t.Errorf("the client would stay for %v", limit)

@@ -149,9 +149,6 @@ func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (_ *Ha
 					listed.Halves = append(listed.Halves, &pb.Participant{Shard: half.Shard, Index: half.Index, Batch: half.Batch})
 				}
 				mu.Unlock()
-				if !reply.Joint {
-					return p.undoJoint(frame, errNoJoint)
-				}
 			}
 			return nil
 		})
@@ -159,31 +156,21 @@ func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (_ *Ha
 	if err := group.Wait(); err != nil {
 		return nil, nil, err
 	}
-	reply, err := p.prepareFrame(ctx, home, last,
+	_, err = p.prepareFrame(ctx, home, last,
 		&pb.PrepareRequest{Identity: identity, Joint: &pb.PrepareRequest_Participants{Participants: &listed}})
 	if err != nil {
 		return nil, nil, err
 	}
 	stored = append(stored, last[0].id)
-	switch {
-	case !reply.Joint:
-		return nil, nil, p.undoJoint(last, errNoJoint)
-	case last[0].handle.shard != home && len(listed.Halves) > 0:
+	if last[0].handle.shard != home && len(listed.Halves) > 0 {
 		p.broker.topics.Delete(last[0].topic)
 		moved := &Error{Name: "QUEUE_COUNT_CHANGED", Message: "A topic was recreated on another shard."}
-		return nil, nil, p.undoJoint(last[:1], &staleError{moved})
+		p.rollBackSoon(last[:1])
+		return nil, nil, &staleError{moved}
 	}
 	ids := make([]ID, len(plan.items))
 	for i, it := range plan.items {
 		ids[i] = it.id
 	}
 	return &Half{p, last[0].id, last[0].handle}, ids, nil
-}
-
-var errNoJoint = &Error{Name: "JOINT_UNSUPPORTED", Message: "A node is too old for a transaction with several messages."}
-
-// undoJoint rolls back half messages that were not stored as intended, and returns the cause.
-func (p *producer) undoJoint(items []*item, cause error) error {
-	p.rollBackSoon(items)
-	return cause
 }

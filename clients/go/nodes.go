@@ -62,7 +62,7 @@ func isAtOwnAddress(route *pb.RouteReply, entry string) bool {
 // probeNodes finds out in the background how to reach the nodes that are in doubt. The caller holds b.mu.
 func (b *broker) probeNodes() {
 	for _, n := range b.nodes {
-		if n.address == b.entry || !b.route.Forwards {
+		if n.address == b.entry {
 			n.setReach(direct)
 		} else if !n.isProbing && time.Since(n.probed) >= probePause && b.isInDoubt(n) {
 			n.isProbing = true
@@ -80,7 +80,7 @@ func (b *broker) isInDoubt(n *node) bool {
 	switch {
 	case n.reach != direct:
 		return true
-	case b.route.HeartbeatMs == 0 || b.isOverdue():
+	case b.isOverdue():
 		return state != connectivity.Ready
 	}
 	// Only a leader is a reason to forward, and the entry tells which nodes are dead.

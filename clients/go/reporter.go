@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"tallymq.example/tallymq/internal/tables"
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -19,8 +18,6 @@ const (
 	reasonBytesMax = 1024
 	// gatherTime is how long an acknowledgement waits for those of the later messages of its run.
 	gatherTime = 50 * time.Millisecond
-
-	cannotPostpone = "Postponing needs TallyMQ 0.7.0 on every node and gateway, so this message uses an attempt"
 )
 
 var errLeaseLost = errors.New("the process was paused, the leader was unreachable, or the group was reset")
@@ -31,7 +28,6 @@ type failure struct {
 	delay        time.Duration
 	deadLetter   bool
 	keepsAttempt bool
-	isBlocked    bool
 }
 
 // outcomes are what a reporter has yet to send.
@@ -74,7 +70,6 @@ func (r *reporter) add(message leased, err error) {
 	default:
 		decided := verdictOf(err)
 		f := failure{reason: err.Error(), delay: decided.delay, deadLetter: decided.deadLetter, keepsAttempt: decided.keepsAttempt}
-		f.isBlocked = errors.Is(err, tables.ErrBlocked)
 		f.reason = strings.ToValidUTF8(f.reason[:min(len(f.reason), reasonBytesMax)], "")
 		if r.queued.failed == nil {
 			r.queued.failed = map[failure][]leased{}
@@ -135,7 +130,7 @@ func mergePostponements(failed map[failure][]leased) {
 	for _, f := range longestFirst {
 		switch {
 		case !f.keepsAttempt:
-		case shared.keepsAttempt && shared.isBlocked == f.isBlocked && shared.delay-f.delay <= min(f.delay/100, time.Second):
+		case shared.keepsAttempt && shared.delay-f.delay <= min(f.delay/100, time.Second):
 			failed[shared] = append(failed[shared], failed[f]...)
 			delete(failed, f)
 		default:
@@ -180,14 +175,7 @@ func (r *reporter) fail(ctx context.Context, f failure, ranges []*pb.LeasedRange
 		_, err := r.call(ctx, pb.Messaging_Postpone_FullMethodName, ranges, func(ranges []*pb.LeasedRange) any {
 			return &pb.PostponeRequest{ConsumerGroup: group, Ranges: ranges, DelayMs: delayMs}
 		})
-		if !errors.Is(err, &Error{Name: "UNIMPLEMENTED"}) && !errors.Is(err, &Error{Name: "UPGRADE_UNFINISHED"}) {
-			return err
-		}
-		if f.isBlocked { // The handler has not asked for this, so the message loses its delay and not an attempt.
-			return r.release(ctx, ranges)
-		}
-		r.consumer.logRarely(slog.LevelError, "tallymq: "+cannotPostpone, err)
-		f.reason = cannotPostpone
+		return err
 	}
 	_, err := r.call(ctx, pb.Messaging_NegativeAcknowledge_FullMethodName, ranges, func(ranges []*pb.LeasedRange) any {
 		return &pb.NegativeAcknowledgeRequest{

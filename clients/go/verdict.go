@@ -62,8 +62,6 @@ func RetryAfter(delay time.Duration, cause error) error {
 // Postpone returns an error with which a handler rolls back, and gets the message again after a delay of at most a day.
 // That uses no attempt, so the handler must set its own deadline. On a topic that is ordered by key, the key's later
 // messages wait too.
-//
-// While a node or gateway is older than 0.7.0, it acts like RetryAfter, and the client logs an error.
 func Postpone(delay time.Duration) error {
 	return &verdict{
 		cause:        errPostponed,

@@ -69,9 +69,9 @@ func (b *broker) spread() time.Duration {
 }
 
 // noteAnswer takes the duration of a route request. A slow answer shows a storm before the servers have counted it.
-func (b *broker) noteAnswer(reply *pb.RouteReply, took time.Duration) {
+func (b *broker) noteAnswer(took time.Duration) {
 	var until time.Duration
-	if took >= busyAnswer && reply.HeartbeatMs != 0 {
+	if took >= busyAnswer {
 		until = time.Since(b.started) + 2*busySpread
 	}
 	b.busyUntil.Store(int64(until))
@@ -184,7 +184,7 @@ func (b *broker) offerWatch(reply *pb.RouteReply, address string) {
 		b.watch.cancel()
 		b.watch.address = ""
 	}
-	if reply.HeartbeatMs == 0 || time.Now().Before(b.watch.retryAt) {
+	if time.Now().Before(b.watch.retryAt) {
 		return
 	}
 	ctx, cancel := context.WithCancel(b.client.alive)

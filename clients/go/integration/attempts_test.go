@@ -55,15 +55,3 @@ func TestPostponingWithoutUnitWarns(t *testing.T) {
 	w.publish(client, "k", "")
 	eventually(t, "the warning", func() bool { return w.countLogs("give the delay a unit") > 0 })
 }
-
-// TestAloneCannotPostpone needs a cluster with a node before 0.7.0.
-func TestAloneCannotPostpone(t *testing.T) {
-	w := newWorld(t)
-	client := w.client(tallymq.Config{})
-	w.consume(client, tallymq.HandlerOptions{}, func(context.Context, *tallymq.Delivery) error { return tallymq.Postpone(0) })
-	w.publish(client, "k", "")
-	letter := w.deadLetters(1)[0]
-	equal(t, letter.Attempts, 3)
-	wantText(t, letter.Reason, "Postponing needs TallyMQ 0.7.0")
-	equal(t, w.countLogs(`level=ERROR msg="tallymq: Postponing needs TallyMQ 0.7.0`), 1)
-}

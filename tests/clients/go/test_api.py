@@ -1,19 +1,18 @@
-"""Programs that compile with a release of the Go library still compile, as far as apidiff can tell."""
+"""Programs that compile with the last release of the Go library still compile, as far as apidiff can tell."""
 
 import re
 from pathlib import Path
 
 import pytest
 
-from tests.compatibility.releases import VERSION_0_4, soak_unless, unpack_commit
-from tests.support.releases import LATEST_RELEASE, RELEASES
+from tests.compatibility.releases import unpack_commit
+from tests.support.releases import LATEST_RELEASE
 from tests.support.toolchains import GO_LIBRARY, GO_MODULE, pinned_go_tool, run_go_tool
 
 pytestmark = pytest.mark.needs_go
 
 # Every new call adds a method to the generated client interface. Programs use that interface, and gRPC implements it.
 NEW_CALL = re.compile(r"- \./tallymqv1\.\w+Client\.\w+: added")
-GO_RELEASES = RELEASES[RELEASES.index(VERSION_0_4) :]
 
 
 def breaks(released: Path, current: Path) -> list[str]:
@@ -26,11 +25,8 @@ def breaks(released: Path, current: Path) -> list[str]:
 
 
 @pytest.mark.needs_release
-@pytest.mark.parametrize(
-    "release", [pytest.param(each, marks=soak_unless(each == LATEST_RELEASE)) for each in GO_RELEASES]
-)
-def test_apidiff_finds_no_incompatible_change_since_a_release(release, tmp_path):
-    unpack_commit(f"{release}:clients/go", tmp_path)
+def test_apidiff_finds_no_incompatible_change_since_the_last_release(tmp_path):
+    unpack_commit(f"{LATEST_RELEASE}:clients/go", tmp_path)
     assert breaks(tmp_path, GO_LIBRARY) == []
 
 

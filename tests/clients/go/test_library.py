@@ -8,12 +8,11 @@ import pytest
 
 from tallymq.admin import AccessKey
 from tallymq.cli.authority import Authority
-from tests.compatibility.releases import VERSION_0_3, VERSION_0_6, export
 from tests.support import toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.gateways import running_gateways
 from tests.support.hidden import hidden_cluster
-from tests.support.nodes import QUICK_CHECK_SETTINGS, Cluster
+from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, MySql
 
 pytestmark = [pytest.mark.needs_go, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
@@ -64,37 +63,6 @@ def test_on_mysql(go_test, cluster):
     with MySql() as server:
         for selection in ("-test.run=^Test[^A]/^mysql", "-test.run=^TestAloneReadOnlyServer$"):
             go_test(selection, cluster.addresses, TEST_MARIADB=f"127.0.0.1:{server.port}")
-
-
-@pytest.mark.soak
-@pytest.mark.needs_release
-def test_on_nodes_of_release_0_3(go_test, postgres, mariadb, tmp_path):
-    code = export(VERSION_0_3, tmp_path / "release")
-    with Cluster.create(tmp_path, settings=QUICK_CHECK_SETTINGS) as released:
-        for node in released.nodes:
-            node.environment = code
-        released.start()
-        released.wait_leaders()
-        # Nodes before 0.4.0 do not compare handlers, and those before 0.6.0 do not mark the last attempt.
-        go_test(
-            "-test.skip=^TestAlone|^TestPool|^TestDifferentHandlers|^TestLastAttempt",
-            released.addresses,
-            TEST_POSTGRES=f"127.0.0.1:{postgres.port}",
-            TEST_MARIADB=mariadb,
-        )
-
-
-@pytest.mark.soak
-@pytest.mark.needs_release
-@pytest.mark.parametrize("old_nodes", [1, 3])
-def test_postponing_uses_an_attempt_with_nodes_of_release_0_6(go_test, tmp_path, old_nodes):
-    code = export(VERSION_0_6, tmp_path / "release")
-    with Cluster.create(tmp_path) as mixed:
-        for node in mixed.nodes[:old_nodes]:
-            node.environment = code
-        mixed.start()
-        mixed.wait_leaders()
-        go_test("-test.run=^TestAloneCannotPostpone$", mixed.addresses)
 
 
 @pytest.mark.soak

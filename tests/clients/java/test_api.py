@@ -1,4 +1,4 @@
-"""Programs that work with a release of the Java library still compile and link, as far as japicmp can tell."""
+"""Programs that work with the last release of the Java library still compile and link, as far as japicmp can tell."""
 
 import json
 import re
@@ -10,14 +10,14 @@ import pytest
 
 from tests.compatibility import java_api
 from tests.compatibility.comparison import breaks
-from tests.compatibility.releases import cases
+from tests.compatibility.releases import RECORDINGS
 from tests.support import java
 from tests.support.releases import LATEST_RELEASE
 from tests.support.toolchains import QUICK_JVM, compile_maven, run
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_java]
 
-RELEASED_JARS = cases("java-api.jar", in_ci=LATEST_RELEASE)
+RELEASED_JAR = RECORDINGS / LATEST_RELEASE / "java-api.jar"
 CHANGED_DEFAULTS = {
     "tallymq.database-tcp-timeout": ("0", "30s"),
     "tallymq.refuse-renamed": (False, True),
@@ -77,14 +77,12 @@ def settings_of(jar: Path) -> dict:
     return {each["name"]: [each["type"], each.get("defaultValue")] for each in settings}
 
 
-@pytest.mark.parametrize("released", RELEASED_JARS)
-def test_japicmp_finds_no_incompatible_change_since_a_release(japicmp, released, current):
-    assert japicmp(released, current) == []
+def test_japicmp_finds_no_incompatible_change_since_the_last_release(japicmp, current):
+    assert japicmp(RELEASED_JAR, current) == []
 
 
-@pytest.mark.parametrize("released", RELEASED_JARS)
-def test_released_settings_keep_their_types_and_defaults(released, current):
-    promised = settings_of(released)
+def test_released_settings_keep_their_types_and_defaults(current):
+    promised = settings_of(RELEASED_JAR)
     assert "tallymq.nodes" in promised
     for name, (old, new) in CHANGED_DEFAULTS.items():
         if name in promised and promised[name][1] == old:

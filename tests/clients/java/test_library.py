@@ -19,7 +19,6 @@ import xxhash
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import identify
 from tallymq.admin import AccessKey
-from tests.compatibility.releases import VERSION_0_6, export
 from tests.support import java, toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.forks import run_cli
@@ -129,15 +128,6 @@ def test_autosave_works_with_a_driver_that_releases_the_librarys_savepoints(clus
 def test_aspects_work_before_spring_had_savepoint_callbacks(cluster):
     with Postgres() as server:
         assert_junit_passes(java.BOOT_3, "Aspect", cluster, server, more_classes=java.spring_path("3.3.13"))
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("node_count", [1, 3])
-def test_postponing_and_runs_with_an_older_node(node_count, tmp_path):
-    with Cluster.create(tmp_path / "nodes", node_count) as older, Postgres() as server:
-        older.nodes[-1].environment = export(VERSION_0_6, tmp_path / "release")
-        older.start()
-        assert_junit_passes(java.BOOT_4, "OlderCluster", older, server)
 
 
 @pytest.mark.soak

@@ -1,4 +1,4 @@
-"""TypeScript's compiler confirms that the package's types accept what those of each release accepted."""
+"""TypeScript's compiler confirms that the package's types accept what those of the last release accepted."""
 
 import json
 import lzma
@@ -7,7 +7,7 @@ import re
 import pytest
 
 from tests.compatibility.node_api import declarations
-from tests.compatibility.releases import cases, recordings
+from tests.compatibility.releases import RECORDINGS
 from tests.support import nodejs, toolchains
 from tests.support.releases import LATEST_RELEASE
 
@@ -19,6 +19,7 @@ SETTINGS = {"TallyOptions", "HandleOptions", "PublishOptions", "DeliverOptions",
 """Only a program makes these, so their members may accept more. All other types go both ways."""
 COMPILER = {"strict": True, "noEmit": True, "skipDefaultLibCheck": True, "module": "nodenext", "types": ["node"]}
 """With `skipLibCheck`, a type from a missing file would be `any`, and fit everything."""
+RELEASED_TYPES = RECORDINGS / LATEST_RELEASE / "node-api.json.xz"
 HEADER = """
 import * as old from "./old/index.js";
 import * as now from "./now/index.js";
@@ -66,10 +67,9 @@ def assert_compatible(released, current, folder):
     assert not toolchains.run(folder, "node", "node_modules/.bin/tsc")
 
 
-@pytest.mark.parametrize("recording", cases("node-api.json.xz", in_ci=LATEST_RELEASE))
-def test_the_types_of_a_release_are_still_there(recording, tmp_path):
+def test_the_types_of_the_last_release_are_still_there(tmp_path):
     nodejs.build()
-    assert_compatible(load(recording), declarations(nodejs.PACKAGE), tmp_path)
+    assert_compatible(load(RELEASED_TYPES), declarations(nodejs.PACKAGE), tmp_path)
 
 
 def test_an_adapter_shows_no_internal_field():
@@ -90,7 +90,7 @@ def test_an_adapter_shows_no_internal_field():
     ],
 )
 def test_a_break_is_reported(before, after, named, tmp_path):
-    released = load(recordings("node-api.json.xz")[0])
+    released = load(RELEASED_TYPES)
     changed = {name: text.replace(before, after) for name, text in released.items()}
     with pytest.raises(RuntimeError, match=named):
         assert_compatible(released, changed, tmp_path)

@@ -11,7 +11,6 @@ from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import identify
 from tallymq.admin import AccessKey
 from tests.clients.node.suites import SLOW_SUITES, addresses_of, assert_node_tests_pass, suites_for
-from tests.compatibility.releases import VERSION_0_6, export
 from tests.support import nodejs, toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.nodes import Cluster
@@ -91,17 +90,6 @@ def test_tls_and_tokens(tmp_path):
             "TEST_CERTIFICATES": str(tmp_path / "certs"),
         }
         assert_node_tests_pass("secure", secure, server, **variables)
-
-
-@pytest.mark.soak
-@pytest.mark.needs_npm
-@pytest.mark.needs_postgres
-@pytest.mark.needs_release
-def test_postponing_on_an_older_node(tmp_path):
-    with Cluster.create(tmp_path, node_count=1) as older, Postgres() as server:
-        older.nodes[0].environment = export(VERSION_0_6, tmp_path / "release")
-        older.start()
-        assert_node_tests_pass("older", older, server)
 
 
 @pytest.mark.soak

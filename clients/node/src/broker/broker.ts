@@ -7,7 +7,7 @@ import { untraced } from "../common/tracing.js";
 import { TallyError } from "../errors.js";
 import { Certificates } from "./certificates.js";
 import { CircuitBreaker, type FailureKind, type Permit } from "./circuit-breaker.js";
-import { LAYOUT_REJECTED, Layouts } from "./layouts.js";
+import { Layouts } from "./layouts.js";
 import type { Node } from "./node.js";
 import { Nodes } from "./nodes.js";
 import {
@@ -36,8 +36,6 @@ const PROBE_AFTER_MS = 4_000;
 const PING = { limit: 1 };
 /** A function may return a new token each time, so one call tries only so many more. */
 const NEW_TOKENS_MAX = 3;
-/** How a server before 0.7.0 answers the retry of a request that a batch has stored. This client reuses no id. */
-const STORED_IN_BATCH = "REQUEST_ID_REUSED";
 
 type BrokerSettings = TokenSettings & Pick<Settings, "nodes" | "tls" | "circuitBreaker">;
 
@@ -150,13 +148,13 @@ export class Broker {
       const attempt = { method, request, token, deadline, waitMs, signal };
       // A connection outlives the request that opens it, and a batch serves others too. Neither must join its trace.
       const outcome = await untraced(() => (retries === 0 ? this.#shared.attempt(attempt) : this.#attempt(attempt)));
-      const { node, reply, cause, isRetry = retries > 0 } = outcome;
+      const { node, reply, cause } = outcome;
       if (!cause) {
         if (permit) this.#breaker.noteSuccess();
         return reply as Reply<M>;
       }
       if (this.#closing.signal.aborted || signal?.aborted) throw closed();
-      const { error, kind, retryAfterMs } = this.#failed(node, cause, isRetry);
+      const { error, kind, retryAfterMs } = this.#failed(node, cause);
       if (permit) this.#breaker.noteFailure(node.address.target, kind);
       if (isTokenRejected(error) && newTokens++ < NEW_TOKENS_MAX) {
         const rejected = token;
@@ -259,7 +257,7 @@ export class Broker {
   }
 
   /** Translates a call's error, and drops the node or the token that may be its cause. */
-  #failed(node: Node, cause: ServiceError, isRetry = false): Failure {
+  #failed(node: Node, cause: ServiceError): Failure {
     const [trailer] = cause.metadata?.get("grpc-status-details-bin") ?? [];
     const info = Buffer.isBuffer(trailer) ? errorInfoOf(trailer) : undefined;
     const mayBeTheNode = isConnectionFailure(cause);
@@ -273,13 +271,6 @@ export class Broker {
         kind: mayBeTheNode ? "unreachable" : "refused",
         retryAfterMs: 0,
       };
-    }
-    if (info.reason === STORED_IN_BATCH || (isRetry && info.reason === LAYOUT_REJECTED)) {
-      // Only a newer server can find an earlier attempt. One may be behind the same load balancer.
-      this.#nodes.leave(node, true);
-      const text = `OUTCOME_UNKNOWN: The broker at ${node.address.label} is too old for this retry. Finish the upgrade.`;
-      const error = new TallyError(text, { cause, code: "OUTCOME_UNKNOWN", retryable: true });
-      return { error, kind: "refused", retryAfterMs: 0 };
     }
     // Only the simple API puts the name into the text.
     const text = cause.details.includes(info.reason) ? cause.details : `${info.reason}: ${cause.details}`;

@@ -1,9 +1,6 @@
 import { now, within } from "../common/time.js";
 import { TallyError } from "../errors.js";
 
-/** How a server before 0.7.0 answers a message that has a layout in place of its topic. */
-export const LAYOUT_REJECTED = "MISSING_FIELD";
-
 const FRESH_MS = 2_000;
 const WAIT_MS_MAX = 1_000;
 const TOPICS_MAX = 4_096;
@@ -39,14 +36,7 @@ export class Layouts {
       const layout = topics[index]?.layout;
       return layout ? { ...message, topic: "", layout } : message;
     });
-    try {
-      return await call();
-    } catch (error) {
-      // Only a first attempt ends with this error, so nothing was stored under the layout.
-      if (!(error instanceof TallyError) || error.code !== LAYOUT_REJECTED) throw error;
-      request.messages = plain;
-      return call();
-    }
+    return call();
   }
 
   #topic(name: string): Topic {

@@ -12,7 +12,7 @@ const SHARED_BYTES_MAX = 16 << 10;
 const REQUEST_BYTES = 1 << 10;
 /** Decisions come in bursts, and no caller waits for them. */
 const DECISION_BURST_MS = 1;
-/** After a server has refused a batch as a whole, as one before 0.7.0 does, calls go alone for so long. */
+/** After a proxy has refused a batch as a whole, calls go alone for so long. */
 const ALONE_MS = 60_000;
 /** A server that needs this long to fail all transactions may be cut off from their leaders. */
 const CUT_OFF_MS = 2_000;
@@ -33,8 +33,6 @@ export interface Outcome {
   readonly node: Node;
   readonly reply?: unknown;
   readonly cause?: ServiceError;
-  /** Whether a batch may have stored the request before it was sent alone. */
-  readonly isRetry?: boolean;
 }
 
 interface Member {
@@ -102,8 +100,7 @@ export class SharedCalls {
     if (batch.cause && isConnectionFailure(batch.cause)) return batch;
     const result = resultsOf(batch)[place];
     if (result?.reply) return { node: batch.node, reply: result.reply };
-    const hadNoEffect = isUnsupported(batch) || result?.error?.definite;
-    return { ...(await this.call(attempt)), isRetry: !hadNoEffect };
+    return this.call(attempt);
   }
 }
 

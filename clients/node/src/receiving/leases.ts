@@ -97,17 +97,15 @@ export class Leases {
 
   /**
    * Reports what a handler has thrown, and gives up the rest of the message's run. It never throws.
-   *
-   * @param isBlocked - whether the error is the client's own Postpone, for rows that another session holds
    */
-  async fail(message: Received, error: unknown, followers: readonly Received[], isBlocked = false): Promise<void> {
+  async fail(message: Received, error: unknown, followers: readonly Received[]): Promise<void> {
     this.#returning.add(message);
     await this.#confirmPredecessors([message]);
     // 0 selects the group's backoff.
     const delayMs = asksForDelay(error) ? Math.max(1, Math.ceil(error.delayMs)) : 0;
     const deadLetter = error instanceof Reject;
     if (error instanceof Postpone) {
-      await this.#settle([message], this.#postponer.postpone(message, delayMs, isBlocked));
+      await this.#settle([message], this.#postponer.postpone(message, delayMs));
     } else {
       const reason = describe(error).slice(0, REASON_LENGTH_MAX);
       await this.#settle(

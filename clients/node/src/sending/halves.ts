@@ -124,7 +124,12 @@ export class HalfMessages {
     // An open circuit throws here, and leaves nothing to roll back.
     const call = this.broker.publish("Prepare", request);
     try {
-      return await abortable(call, signal);
+      const reply = await abortable(call, signal);
+      // A check on a copy of the database could decide such a message.
+      if (reply.database !== database) {
+        throw new TallyError("A server is too old for this library. Upgrade the servers first.");
+      }
+      return reply;
     } catch (error) {
       const refusal = error instanceof TallyError && !error.retryable ? error.code : undefined;
       const bytes = messages.reduce((sum, message) => sum + sizeOf(message), ABANDONED_BYTES_EACH);

@@ -26,7 +26,7 @@ public interface Delivery {
     /** Returns the number of this attempt, from 1. */
     int attempt();
 
-    /** Returns whether a failure of this attempt makes a dead letter. It is always false on nodes before 0.6.0. */
+    /** Returns whether a failure of this attempt makes a dead letter. */
     default boolean lastAttempt() {
         return false;
     }

@@ -13,7 +13,7 @@ public class PostponeException extends RuntimeException {
     private final Duration delay;
 
     /**
-     * Creates a request to wait. On a cluster before 0.7.0 it uses an attempt, and the library logs an error.
+     * Creates a request to wait.
      *
      * @throws IllegalArgumentException if the delay is negative, or longer than a day
      */

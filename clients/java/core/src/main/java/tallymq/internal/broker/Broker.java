@@ -35,8 +35,6 @@ public final class Broker implements AutoCloseable {
     private static final long BACKOFF_MS_MAX = 500;
     /** Bounds the repeats of a rejected call, because a supplier may sign a new token each time. */
     private static final int TOKEN_CHANGES_MAX = 2;
-    /** How a server before 0.7.0 answers the retry of a request that a batch has stored. This client reuses no id. */
-    private static final String STORED_IN_BATCH = "REQUEST_ID_REUSED";
 
     private static final Metadata.Key<String> AUTHORIZATION =
             Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
@@ -290,18 +288,6 @@ public final class Broker implements AutoCloseable {
             }
         }
 
-        private BrokerException translate(Nodes.Node node, Throwable cause, int retries) {
-            BrokerException error = nodes.failed(node, cause);
-            String name = error.errorName();
-            boolean isTooOld = name.equals(STORED_IN_BATCH) || (retries > 0 && name.equals(Layouts.REJECTED));
-            if (!isTooOld) {
-                return error;
-            }
-            // Only a newer server can find an earlier attempt. One may be behind the same load balancer.
-            nodes.leave(node);
-            return BrokerException.tooOldForRetry(node.address(), error);
-        }
-
         @Override
         public void finish(Nodes.Node node, Future<R> reply, int retries) {
             try {
@@ -311,7 +297,7 @@ public final class Broker implements AutoCloseable {
                     result.complete(value);
                 }
             } catch (ExecutionException failed) {
-                BrokerException error = translate(node, Objects.requireNonNull(failed.getCause()), retries);
+                BrokerException error = nodes.failed(node, Objects.requireNonNull(failed.getCause()));
                 if (error.suggestsAnotherToken() && ++rejections <= TOKEN_CHANGES_MAX) {
                     timer.execute(() -> repeatWithNewToken(error, retries));
                     return;

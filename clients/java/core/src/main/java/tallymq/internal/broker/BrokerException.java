@@ -50,12 +50,6 @@ final class BrokerException extends TallyException {
         return isDropped ? Status.Code.UNAVAILABLE : status.getCode();
     }
 
-    static BrokerException tooOldForRetry(String node, Throwable cause) {
-        var info = ErrorInfo.newBuilder().setReason("OUTCOME_UNKNOWN").putMetadata("retryable", "true");
-        String text = "OUTCOME_UNKNOWN: The broker at " + node + " is too old for this retry. Finish the upgrade.";
-        return new BrokerException(text, cause, info.build());
-    }
-
     static BrokerException expiredCertificate(Instant expiry, Throwable cause) {
         String text = "UNAUTHENTICATED: The client's certificate expired at " + expiry + ". Renew it.";
         return new BrokerException(

@@ -20,9 +20,6 @@ import tallymq.v1.Message;
 
 /** Gives new requests their topics' layouts, with which they use added shards and avoid those without a leader. */
 public final class Layouts {
-    /** How a server before 0.7.0 answers a message that has a layout in place of its topic. */
-    static final String REJECTED = "MISSING_FIELD";
-
     private static final Duration FRESH = Duration.ofSeconds(2);
     private static final long WAIT_MS_MAX = 1000;
     private static final int TOPICS_MAX = 4096;
@@ -39,7 +36,7 @@ public final class Layouts {
         this.waitMs = Math.min(WAIT_MS_MAX, timeout.toMillis() / 10);
     }
 
-    /** Passes the messages with their layouts to {@code call}, and again without if the server is too old. */
+    /** Passes the messages with their layouts to {@code call}. */
     public <R> R place(List<Message> messages, Function<List<Message>, R> call) {
         // A layout can give a key another queue, and is not always at hand. A key must keep one queue.
         if (messages.stream().anyMatch(message -> !message.getKey().isEmpty())) {
@@ -56,15 +53,7 @@ public final class Layouts {
             String layout = Broker.await(Objects.requireNonNull(lookups.get(message.getTopic())));
             placed.add(withLayout(message, layout));
         }
-        try {
-            return call.apply(placed);
-        } catch (TallyException error) {
-            // Only a first attempt ends with this error, so nothing was stored under the layout.
-            if (!error.errorName().equals(REJECTED)) {
-                throw error;
-            }
-            return call.apply(messages);
-        }
+        return call.apply(placed);
     }
 
     private static Message withLayout(Message message, String layout) {

@@ -27,7 +27,7 @@ final class SharedCalls {
     private static final int SHARED_BYTES_MAX = 16 << 10;
     /** Decisions come in bursts, and no caller waits for them. */
     private static final long DECISION_BURST_MS = 1;
-    /** After a server has refused a batch as a whole, as one before 0.7.0 does, calls go alone for so long. */
+    /** After a proxy has refused a batch as a whole, calls go alone for so long. */
     private static final Duration ALONE = Duration.ofMinutes(1);
     /** A server that needs this long to fail all transactions may be cut off from their leaders. */
     private static final Duration CUT_OFF = Duration.ofSeconds(2);

@@ -151,7 +151,7 @@ final class Leases {
         }
     }
 
-    static boolean hasName(@Nullable Throwable error, String name) {
+    private static boolean hasName(@Nullable Throwable error, String name) {
         return error instanceof TallyException refusal && refusal.errorName().equals(name);
     }
 

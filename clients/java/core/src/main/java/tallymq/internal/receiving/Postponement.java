@@ -11,16 +11,14 @@ import tallymq.internal.common.Deadline;
 /**
  * A message that the broker must be told to deliver later.
  *
- * @param isBlocked whether another session holds the message's rows, and no handler has asked for the delay
  * @param reported completes once the broker has answered, or the call has failed
  */
-record Postponement(
-        Received message, Duration delay, Deadline due, boolean isBlocked, CompletableFuture<Boolean> reported) {
+record Postponement(Received message, Duration delay, Deadline due, CompletableFuture<Boolean> reported) {
     /** Sharing a call may lengthen a delay by a hundredth, and at most by this time. */
     private static final Duration LATENESS_MAX = Duration.ofSeconds(1);
 
-    Postponement(Received message, Duration delay, boolean isBlocked) {
-        this(message, delay, Deadline.after(delay), isBlocked, new CompletableFuture<>());
+    Postponement(Received message, Duration delay) {
+        this(message, delay, Deadline.after(delay), new CompletableFuture<>());
     }
 
     /**

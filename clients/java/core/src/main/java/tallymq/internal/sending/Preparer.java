@@ -1,6 +1,5 @@
 package tallymq.internal.sending;
 
-import java.lang.System.Logger.Level;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
@@ -9,7 +8,6 @@ import org.jspecify.annotations.Nullable;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Causes;
-import tallymq.internal.common.Problems;
 import tallymq.internal.common.Settings;
 import tallymq.v1.BrokerGrpc;
 import tallymq.v1.EndTransactionReply;
@@ -26,14 +24,12 @@ final class Preparer {
     private final Settings settings;
     private final Broker broker;
     private final Unconfirmed unconfirmed;
-    private final Problems problems;
     private final Semaphore abandonedKib = new Semaphore(ABANDONED_KIB_MAX);
 
-    Preparer(Settings settings, Broker broker, Unconfirmed unconfirmed, Problems problems) {
+    Preparer(Settings settings, Broker broker, Unconfirmed unconfirmed) {
         this.settings = settings;
         this.broker = broker;
         this.unconfirmed = unconfirmed;
-        this.problems = problems;
     }
 
     Half prepare(List<Message> messages, String database) {
@@ -48,11 +44,9 @@ final class Preparer {
         var call = broker.startPublish(BrokerGrpc.getPrepareMethod(), request);
         try {
             PrepareTransactionReply reply = Broker.await(call);
-            if (reply.getDatabase().isEmpty()) {
-                problems.logRarely(
-                        Level.WARNING,
-                        "A node is older than 0.5.0",
-                        "its messages are not protected from a repair, or from checks on a copy of the database.");
+            if (!reply.getDatabase().equals(database)) {
+                // A check on a copy of the database could decide such a message.
+                throw new TallyException("A server is too old for this library. Upgrade the servers first.");
             }
             return new Half(reply.getId(), reply.getTransactionId(), database, nowMs);
         } catch (TallyException error) {

@@ -60,7 +60,7 @@ public final class Sender {
         home = new Home(database, upkeep.executor(), settings.startup().failFast());
         layouts = broker.layouts();
         unconfirmed = new Unconfirmed(settings.checkAfter());
-        preparer = new Preparer(settings, broker, unconfirmed, problems);
+        preparer = new Preparer(settings, broker, unconfirmed);
         cleaner = new MarkerCleaner(database, broker, settings.service());
         var resolver = new Resolver(database, home, settings.service(), problems);
         ended = new Decider(

@@ -32,13 +32,13 @@ class PostponementTest {
     void equalShortDelaysShareACallAlthoughTheyBeganAtDifferentTimes() {
         Postponement first = dueAfter(50);
         var later = new Deadline(Duration.ofMillis(70).toNanos());
-        var second = new Postponement(first.message(), first.delay(), later, false, new CompletableFuture<>());
+        var second = new Postponement(first.message(), first.delay(), later, new CompletableFuture<>());
         assertThat(Postponement.calls(List.of(first, second))).hasSize(1);
     }
 
     private static Postponement dueAfter(long delayMs) {
         var message = new Received(ReceivedMessage.getDefaultInstance());
         Duration delay = Duration.ofMillis(delayMs);
-        return new Postponement(message, delay, new Deadline(delay.toNanos()), false, new CompletableFuture<>());
+        return new Postponement(message, delay, new Deadline(delay.toNanos()), new CompletableFuture<>());
     }
 }

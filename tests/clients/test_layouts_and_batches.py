@@ -1,4 +1,4 @@
-"""The libraries that give each call a request id use added shards and batches, also beside an older server."""
+"""The libraries that give each call a request id use added shards and batches, also if a reply is lost."""
 
 import itertools
 import re
@@ -8,21 +8,17 @@ import pytest
 
 from tallymq import Tally
 from tallymq.proto import broker_pb2_grpc
-from tests.compatibility.releases import export
 from tests.conformance.broker import Broker, label_of
 from tests.conformance.database import DIALECTS, Database
 from tests.conformance.faults import Link
 from tests.conformance.program import Program
 from tests.conformance.rig import Rig
 from tests.support import java, nodejs
-from tests.support.gateways import create_gateway
 from tests.support.nodes import Cluster
 from tests.support.tcp_proxy import HangUp, TcpProxy
 
-pytestmark = [pytest.mark.long, pytest.mark.needs_postgres, pytest.mark.needs_release]
+pytestmark = [pytest.mark.long, pytest.mark.needs_postgres]
 
-WITHOUT_LAYOUTS = "4e560561"
-"""The release 0.6.0."""
 COMMANDS = [
     pytest.param(lambda: [*nodejs.program("conformance"), "driver"], marks=pytest.mark.needs_npm, id="node"),
     pytest.param(
@@ -35,7 +31,7 @@ COMMANDS = [
 
 @pytest.fixture(params=COMMANDS)
 def rig(request, tmp_path):
-    """A client whose connections go by turns to a current node and to an old gateway, as through a load balancer."""
+    """A client that reaches a node with four shards through a proxy."""
     program = Program(request.param(), tmp_path / "program.log")
     dialect = DIALECTS["postgresql"]
     with ExitStack() as stack:
@@ -43,22 +39,17 @@ def rig(request, tmp_path):
         cluster = enter(Cluster.create(tmp_path, 1, {"shards": 4}))
         cluster.start()
         (node,) = cluster.nodes
-        gateway = create_gateway(cluster)
-        gateway.environment = export(WITHOUT_LAYOUTS, tmp_path / "release")
-        enter(Cluster([gateway]))
-        gateway.start()
-        gateway.wait_ready()
         database = enter(Database(dialect, enter(dialect.server()), "bank0"))
         broker = Broker(enter(Tally(cluster.url)), broker_pb2_grpc.BrokerStub(enter(node.channel())), "shop")
-        balancer = enter(TcpProxy(node.client_address, gateway.client_address))
+        proxy = enter(TcpProxy(node.client_address))
         database_proxy = enter(TcpProxy(f"127.0.0.1:{database.server.port}"))
         stack.callback(program.kill)
-        yield Rig(program, broker, database, Link(balancer), Link(database_proxy))
+        yield Rig(program, broker, database, Link(proxy), Link(database_proxy))
 
 
-def test_publishes_use_added_shards_and_are_stored_once_among_old_and_new_servers(rig):
+def test_publishes_use_added_shards_and_are_stored_once(rig):
     broker = rig.broker
-    balancer = rig.broker_link.proxy
+    proxy = rig.broker_link.proxy
     broker.admin.create_topic("clicks", queues=1)
     broker.admin.update_topic("clicks", queues=4)
     rig.start(topic="")
@@ -86,25 +77,19 @@ def test_publishes_use_added_shards_and_are_stored_once_among_old_and_new_server
             raise HangUp
         return chunk
 
-    # The old gateway gets the retry, and would store it on the first shard. The library must go on to the node.
-    balancer.intercept = lose_the_reply
+    proxy.intercept = lose_the_reply
     publish()
-    assert balancer.accepted == 3
-
-    # A first attempt at the old gateway is repeated there without the layout.
-    balancer.cut()
-    rig.wait_for("a connection to the gateway", lambda: balancer.accepted == 4)
-    publish()
+    assert proxy.accepted >= 2
 
     rig.wait_for("the decisions", lambda: not broker.transactions("in_doubt"))
     assert sorted(map(label_of, broker.stored("clicks"))) == sorted(labels)
-    assert {each.queue for each in broker.stored("clicks") if each.key} == {0}, "keys keep their released queue"
+    assert {each.queue for each in broker.stored("clicks") if each.key} == {0}, "a key keeps its queue"
 
 
 @pytest.mark.soak
-def test_concurrent_publishes_are_stored_once_among_old_and_new_servers(rig):
+def test_concurrent_publishes_are_stored_once(rig):
     broker = rig.broker
-    balancer = rig.broker_link.proxy
+    proxy = rig.broker_link.proxy
     broker.admin.create_topic("clicks", queues=1)
     rig.start(topic="", pool_size=12)
     numbers = itertools.count()
@@ -131,18 +116,7 @@ def test_concurrent_publishes_are_stored_once_among_old_and_new_servers(rig):
             raise HangUp
         return chunk
 
-    # The old gateway gets the retries, and cannot tell a frame's transactions apart. The library must go on.
-    balancer.intercept = lose_the_reply_to_a_batch
-    rig.wait_for("a lost reply", lambda: publish_together() or balancer.accepted >= 3)
-
-    # Even connections lead to the old gateway, which does not know batches.
-    def is_at_gateway():
-        balancer.cut()
-        publish_together()
-        return balancer.accepted % 2 == 0
-
-    rig.wait_for("a connection to the gateway", is_at_gateway)
-    for _ in range(3):
-        publish_together()
+    proxy.intercept = lose_the_reply_to_a_batch
+    rig.wait_for("a lost reply", lambda: publish_together() or proxy.accepted >= 2)
     assert len(committed) == next(numbers) // 8 * 6
     assert sorted(map(label_of, broker.stored("clicks"))) == sorted(committed)
