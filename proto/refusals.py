@@ -700,6 +700,11 @@ class Error(StrEnum):
         "Retry after the time that the error gives. If this lasts, send less or add nodes.",
         retryable=True,
     )
+    CLIENT_TOO_OLD = _row(
+        "SERVICE-032 CLIENT_TOO_OLD FAILED_PRECONDITION",
+        "The client library is too old to get a right result from this server.",
+        "Upgrade the library. A client of your own sets `accepts_more_deliveries` if it sets `key_records_max`.",
+    )
     # Mirrors.
     UNKNOWN_MIRROR = _row(
         "MIRROR-001 UNKNOWN_MIRROR NOT_FOUND",

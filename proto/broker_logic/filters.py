@@ -37,7 +37,6 @@ class Filter(Struct, frozen=True):
 class _Compiled(NamedTuple):
     form: object
     matcher: Matcher | None
-    needs_version_13: bool = False
 
 
 def filter_of(tags: str, where: str) -> Filter | None:
@@ -67,11 +66,6 @@ def long_matcher_of(given: Filter | None) -> Matcher | None:
     return _long_compiled(given).matcher
 
 
-def needs_version_13(given: Filter) -> bool:
-    """Return whether a filter has syntax that nodes before state machine version 13 cannot compile."""
-    return _compiled(given).needs_version_13
-
-
 def is_same(first: Filter, second: Filter) -> bool:
     """Return whether two filters differ at most in spacing, the case of keywords and the order of tags."""
     return first == second or _compiled(first).form == _compiled(second).form
@@ -99,12 +93,12 @@ def _compile(given: Filter, where_bytes_max: int) -> _Compiled:
     if not given.where.strip():
         return _Compiled((tags, None), (lambda record: record.tag in tags) if tags else None)
     # Importing the parser and building its tables takes tens of milliseconds.
-    from tallymq.proto.broker_logic.sql import compile_condition, has_version_13_syntax, without_texts
+    from tallymq.proto.broker_logic.sql import compile_condition, without_texts
 
     check_text(without_texts(given.where), 0, WHERE_BYTES_MAX, "where, without its texts,")
     form, holds = compile_condition(given.where)
     matcher: Matcher = (lambda record: record.tag in tags and holds(record)) if tags else holds
-    return _Compiled((tags, form), matcher, has_version_13_syntax(form))
+    return _Compiled((tags, form), matcher)
 
 
 def _tags(text: str) -> frozenset[str]:

@@ -123,7 +123,7 @@ class ConsumerOptions(Struct, frozen=True):
     accepts_open_leases: bool = False
     """Whether a subscription is told of the leases that are open under `consumer`, to release those that it lacks."""
     key_run_max: int = 0
-    """Replaces `key_records_max` once all nodes support it, and reserves a fencing token for each message of a key."""
+    """Replaces `key_records_max`, and reserves a fencing token for each message of a key."""
 
 
 class Delivered(Struct, frozen=True):

@@ -112,14 +112,6 @@ def compile_condition(text: str) -> tuple[object, Callable[[Record], bool]]:
     return tree, holds
 
 
-def has_version_13_syntax(form: object) -> bool:
-    """Return whether a compiled condition has `HEADER(name)`, or a number such as `5L`."""
-    return any(
-        node.data == "two_headers" or (node.data == "number" and str(node.children[0])[-1] in "lL")
-        for node in cast("_Node", form).iter_subtrees()
-    )
-
-
 def without_texts(condition: str) -> str:
     """Return a condition with an empty text for each text or list of texts. Its size bounds the parser's work."""
     return re.sub(rf'("[^"]*")|{_TEXTS}|{_TEXT}', lambda found: found[1] or "''", condition)

@@ -10,7 +10,7 @@ from tallymq.txn.metadata import versioning
 from tallymq.txn.model import jumps
 from tallymq.txn.model.commands import StepTime
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.types import MACHINE_VERSION_14
+from tallymq.txn.model.types import TIME_STEPS_VERSION
 
 
 class ShardClock:
@@ -33,7 +33,7 @@ class ShardClock:
     @property
     def records_steps(self) -> bool:
         """Whether state machine version 14 is in force on the shard."""
-        return versioning.known(reading(self._replica.view)) >= MACHINE_VERSION_14
+        return versioning.known(reading(self._replica.view)) >= TIME_STEPS_VERSION
 
     @property
     def recorded_ms(self) -> int:

@@ -258,15 +258,7 @@ class Host:
 
     def send_to_service(self, peer: str, payload: bytes) -> bool:
         """Send a message to a peer's service. Return False, without sending, if that is not possible now."""
-        return self._takes_service(peer) and self._links.send(peer, 0, (payload,), urgent=False, kind=KIND_SERVICE)
-
-    def service_peers(self) -> frozenset[str]:
-        """Return the names of the connected peers that accept service messages."""
-        return frozenset(filter(self._takes_service, self._links.connected))
-
-    def _takes_service(self, peer: str) -> bool:
-        greeting = self._links.greeting(peer)
-        return greeting is not None and greeting.takes_service
+        return self._links.send(peer, 0, (payload,), urgent=False, kind=KIND_SERVICE)
 
     def add_shard(self, first_entry: bytes) -> ShardHandle:
         """Open the next shard, whose log starts with this configuration (see `added_shards`)."""
@@ -357,19 +349,13 @@ class Host:
     def merge_heartbeat(self, shard: int, peer: str, term: int, index: int) -> bool:
         """Queue an idle shard's heartbeat for a merged frame. Return False if the peer needs an ordinary heartbeat."""
         node = node_of(peer)
-        may_merge = self._takes_heartbeats(node) and self._membership.may_send_to(shard, peer)
+        may_merge = node in self._links.connected and self._membership.may_send_to(shard, peer)
         if may_merge:
             self._heartbeats.add(node, shard, term, index)
         return may_merge
 
-    def _takes_heartbeats(self, node: str) -> bool:
-        greeting = self._links.greeting(node)
-        return greeting is not None and greeting.takes_heartbeats
-
     def _send_heartbeats(self, node: str, payload: bytes) -> None:
-        # An older version may have taken over the connection since the heartbeats were queued.
-        if self._takes_heartbeats(node):
-            self._links.send(node, 0, (payload,), urgent=True, kind=KIND_HEARTBEATS)
+        self._links.send(node, 0, (payload,), urgent=True, kind=KIND_HEARTBEATS)
 
     def may_copy(self) -> bool:
         """Return whether the rate limit allows sending old entries to a new replica now."""
@@ -430,8 +416,7 @@ class Host:
             member.connected(peer)
         self.snapshots.connected(peer)
         self._membership.wake()
-        if self._takes_service(peer):
-            notify(self._listener.peer_connected, peer)
+        notify(self._listener.peer_connected, peer)
         self.wake()
 
     def peer_disconnected(self, peer: str) -> None:

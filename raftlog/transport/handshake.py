@@ -13,13 +13,14 @@ from google.protobuf.message import DecodeError
 from tallymq.proto.hello_pb2 import HandshakeRejection, Hello
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.storage.starts import EARLIER_RUNS_MAX
-from tallymq.txn.model.types import STATE_MACHINE_VERSION
+from tallymq.txn.model.types import MACHINE_VERSION_MIN, STATE_MACHINE_VERSION
 
 FORMAT_VERSION = 1
 """Version of the peer protocol."""
 HELLO_BYTES_MAX = 4096
 ID_BYTES_MAX = 16
 ADDRESS_LENGTH_MAX = 261
+VERSION_LENGTH_MAX = 64
 
 
 class HelloRefused(Exception):
@@ -76,14 +77,13 @@ class Greeting:
         directory: The ID of its data directory.
         start: How many times that directory has been started.
         run: The random ID of this start.
-        machine_version: The highest state machine version it supports; 0 if not reported.
+        machine_version: The highest state machine version it supports.
         member: Its member ID in the metadata shard, or "".
         reached: Its advertised (client, peer) addresses.
         admits: Whether it can admit joining nodes.
         bootstrap_digest: A digest of the bootstrap members' names, or b"".
         is_certified: Whether its certificate identifies it as a node.
         earlier_runs: The run IDs of its previous starts, latest first.
-        takes_heartbeats: Whether it accepts merged heartbeats.
         holds_upgrades: Whether it asks that the cluster keep its formats.
     """
 
@@ -94,12 +94,10 @@ class Greeting:
     machine_version: int = 0
     member: str = ""
     reached: tuple[str, str] = ("", "")
-    takes_service: bool = False
     admits: bool = False
     bootstrap_digest: bytes = b""
     is_certified: bool = False
     earlier_runs: tuple[bytes, ...] = ()
-    takes_heartbeats: bool = False
     holds_upgrades: bool = False
 
 
@@ -139,12 +137,13 @@ class Identity:
             member=member,
             client_address=self.reached[0],
             peer_address=self.reached[1],
+            # The last release sends such frames only to a peer that sets these two flags.
             takes_service=True,
+            takes_heartbeats=True,
             admits=self.admits,
             replication_factor=0 if self.replication_factor == VOTERS_MAX else self.replication_factor,
             bootstrap_digest=self.bootstrap_digest,
             earlier_runs=self.earlier_runs,
-            takes_heartbeats=True,
             holds_upgrades=self.holds_upgrades,
             epoch=self.epoch,
         ).SerializeToString()
@@ -168,6 +167,11 @@ class Identity:
             raise HelloRefused(f"it calls itself {hello.node!r}, its certificate says {certified_name!r}")
         if expected is not None and hello.node != expected:
             raise HelloRefused(f"{hello.node!r} answered where {expected!r} was dialed")
+        if hello.machine_version < MACHINE_VERSION_MIN:
+            raise HelloRefused(
+                f"{hello.node!r} runs TallyMQ {hello.software_version[:VERSION_LENGTH_MAX]!r}, which is too old for a "
+                "rolling upgrade to this version: stop all nodes, upgrade each, and start them again"
+            )
         if hello.epoch < self.epoch:
             raise EarlierEpoch(hello.node)
         if hello.epoch > self.epoch:
@@ -221,10 +225,8 @@ def _greeting(hello: Hello) -> Greeting:
         hello.machine_version,
         hello.member,
         reached,
-        hello.takes_service,
         hello.admits,
         hello.bootstrap_digest,
         earlier_runs=tuple(hello.earlier_runs),
-        takes_heartbeats=hello.takes_heartbeats,
         holds_upgrades=hello.holds_upgrades,
     )

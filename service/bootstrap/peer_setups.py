@@ -37,7 +37,7 @@ class PeerSetups:
         return {node: {each.node: each.zone for each in setup.member_zones} for node, setup in setups.items()}
 
     async def _ask_all(self, timeout_s: float) -> dict[str, NodeSetup]:
-        peers = sorted(self._cluster.host.service_peers())
+        peers = sorted(self._cluster.host.connected_peers())
         answers = await asyncio.gather(*(self._ask(peer, timeout_s) for peer in peers))
         setups = {peer: setup for peer, setup in zip(peers, answers, strict=True) if setup}
         return setups | {self._cluster.node: self._setups.describe()}

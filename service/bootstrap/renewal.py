@@ -32,7 +32,7 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.tasks import Tasks
-from tallymq.txn.model.types import MACHINE_VERSION_11, NodeStage
+from tallymq.txn.model.types import NodeStage
 from tallymq.txn.queries import lookup
 
 METHOD = "certificates.renew"
@@ -182,9 +182,7 @@ class Renewal:
     def _signers(self) -> Iterable[str]:
         host = self._cluster.host
         own = [self._cluster.node] if self.signer.authority is not None else []
-        # Older versions do not answer calls between nodes.
-        peers = [node for node in sorted(self._rpc.peers()) if host.machine_version_of(node) >= MACHINE_VERSION_11]
-        return [*own, *filter(host.admits, peers)]
+        return [*own, *filter(host.admits, sorted(self._rpc.peers()))]
 
     async def _call(self, node: str, certificate: bytes) -> bytes:
         if node == self._cluster.node:

@@ -81,7 +81,7 @@ class SignerAnnouncements:
             self._changed.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(REPEAT_S):
-                    await asyncio.gather(*map(self._tell, self._cluster.host.service_peers()))
+                    await asyncio.gather(*map(self._tell, self._cluster.host.connected_peers()))
                     await self._changed.wait()
 
     async def _tell(self, peer: str) -> None:

@@ -20,7 +20,6 @@ from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.queries.replica_queries import access_revision
 from tallymq.service.core.tasks import Tasks
 from tallymq.txn.model.access import AccessKey
-from tallymq.txn.model.types import MACHINE_VERSION_11
 
 CHECK_S = 1.0
 UNCONFIRMED_S = 0.1
@@ -85,23 +84,15 @@ class PolicyKeeper:
             self._authorizer.confirm(max(revisions))
 
     async def _revision_of(self, peer: str) -> int | None:
-        if self._is_outdated(peer):
-            return 0
         with suppress(Refused, TimeoutError):
             async with asyncio.timeout(ANSWER_S):
                 return cast("int | None", await self._rpc.call(peer, METHOD, SIGNATURE))
         return None
 
-    def _is_outdated(self, node: str) -> bool:
-        """Return whether a node is too old to support access state. None can exist while such a node is a member."""
-        return 0 < self._cluster.host.machine_version_of(node) < MACHINE_VERSION_11
-
     async def _newest_revision(self) -> int:
         metadata = self._cluster.metadata
         if self._is_level() or (metadata.is_leader and self._authorizer.is_confirmed):
             return self._authorizer.policy.revision
-        if self._is_outdated(metadata.leader) and not metadata.is_leader:
-            return 0
         return await self._cluster.query_leader(access_revision, metadata)
 
 

@@ -16,13 +16,12 @@ from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.node.proposal_future import outcome_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.consumption.dead_letter import spans_of
 from tallymq.txn.model import bits
 from tallymq.txn.model.answers import GroupPosition
 from tallymq.txn.model.commands import CompactDeadLetters
 from tallymq.txn.model.state import DeadState
-from tallymq.txn.model.types import MACHINE_VERSION_12, Batch
+from tallymq.txn.model.types import Batch
 from tallymq.txn.queries import lookup
 
 SPANS_MAX = 256
@@ -45,7 +44,7 @@ async def compact(cluster: Cluster, shard: Shard, position: GroupPosition, state
         return
     # While the queue has a message, it keeps the original entry anyway, and a copy would only take more space.
     wanted = [dead for dead in states if not dead.is_compacted and dead.first_offset < queue.first_offset]
-    if not wanted or not await enable_version(cluster, shard, MACHINE_VERSION_12):
+    if not wanted:
         return
     spans: list[Span] = []
     size_bytes = 0

@@ -21,7 +21,6 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import POSITIONS_AT_ONCE
-from tallymq.service.core.upgrade import enable_version
 from tallymq.service.observability.metrics import Samples
 from tallymq.txn.consumption.group_options import dead_letters_kept_ms, expires_after_ms
 from tallymq.txn.model.answers import GroupInfo, GroupPosition
@@ -126,12 +125,10 @@ class ShardDeadLetters:
         return lifetime_ms > 0 and left_ms <= min(WARNING_MS, lifetime_ms // 2)
 
     async def _expire(self, position: GroupPosition, offsets: Sequence[int]) -> None:
-        """Delete dead letters, if all nodes support the command.
+        """Delete dead letters.
 
         There may be millions and no client waits, so pause after each command for as long as it took.
         """
-        if not offsets or not await enable_version(self._cluster, self._shard):
-            return
         group, topic, queue = position.group, position.topic, position.queue
         for start in range(0, len(offsets), DROPPED_AT_ONCE):
             began_s, part = asyncio.get_running_loop().time(), tuple(offsets[start : start + DROPPED_AT_ONCE])

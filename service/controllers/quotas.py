@@ -21,11 +21,9 @@ from tallymq.service.core.quotas.charges import Charges
 from tallymq.service.core.quotas.enforcer import Enforcer
 from tallymq.service.core.quotas.ledger import Allotment, Ledger, Report
 from tallymq.service.core.quotas.storage import Measurement
-from tallymq.service.core.upgrade import enable_version
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.metadata.tenant import is_tenant
 from tallymq.txn.model.commands import CountUsage
-from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.queries.quotas import is_counted
 
 INTERVAL_MS = 1_000
@@ -85,7 +83,7 @@ class Exchange:
         return has_changed
 
     async def _count(self) -> None:
-        """Have the led shards count what they stored before, once all nodes support that."""
+        """Have the led shards count what they stored before they kept accounts."""
         cluster, command = self._cluster, CountUsage(COUNTED_AT_ONCE)
         if not any(map(is_tenant, self._enforcer.table)):
             return
@@ -95,8 +93,6 @@ class Exchange:
             with suppress(Refused):
                 while shard.is_leader and not is_counted(shard.view):
                     began_s = monotonic()
-                    if not await enable_version(cluster, shard, MACHINE_VERSION_12):
-                        break
                     await cluster.require(shard, command)
                     await asyncio.sleep(monotonic() - began_s)
 

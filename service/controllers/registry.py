@@ -6,7 +6,6 @@ operation. Otherwise an old configuration file could bring back a removed node.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 
 import structlog
@@ -24,18 +23,12 @@ from tallymq.service.core.signals import Signal
 from tallymq.txn.model.answers import NodeInfo, OperationInfo
 from tallymq.txn.model.commands import PutNode
 from tallymq.txn.model.outcomes import Rejection, Result
-from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED, NodeStage
-from tallymq.txn.model.versions import machine_version
+from tallymq.txn.model.types import NodeStage
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.revocations import revocations
 
 ADDRESS_POLL_MS = 1_000
 """How often the leader polls the addresses that nodes advertise."""
-VERSION_POLL_MS = 250
-"""How soon to poll again while a node has not reported its state machine version."""
-ABSENT_S_MAX = 600.0
-"""How long to wait for a disconnected node. An upgrade is over by then, and the node may be permanently dead. If it
-returns later with an older version, it stops and names the version to install."""
 
 log = structlog.get_logger("tallymq.service.controllers.registry")
 
@@ -54,7 +47,6 @@ class Registry:
         self._bootstrap_members = tuple(bootstrap_members)
         self._has_members = has_members
         self._alarm = Alarm(cluster.now_ms, self._register, log.bind(work="registry"))
-        self._absent_since_s: dict[str, float] = {}
         self._newest: Sequence[OperationInfo] | None = None
 
     def start(self) -> None:
@@ -125,7 +117,7 @@ class Registry:
         return own is not None and is_loopback(own.host)
 
     async def _register_bootstrap_members(self) -> None:
-        """Register missing bootstrap members once all members support the command, until the first operation."""
+        """Register missing bootstrap members, until the first operation."""
         metadata = self._cluster.metadata
         if lookup.operations(metadata.view, 0, 1):
             return
@@ -133,12 +125,6 @@ class Registry:
         commands = [_command(member, limit) for member in self._bootstrap_members]
         missing = [each for each in commands if each is not None and self._is_missing(each.name)]
         missing += self._zone_corrections()
-        if not missing:
-            return
-        if blockers := self._blockers(machine_version(missing)):
-            log.debug("bootstrap members are not registered yet", awaiting_upgrade=blockers)
-            self._alarm.set_due(self._cluster.now_ms() + VERSION_POLL_MS)
-            return
         for command in missing:
             result = await self._cluster.ask(metadata, command)
             if isinstance(result, Rejection):
@@ -157,17 +143,6 @@ class Registry:
             if member.zone and (info := infos.get(member.node)) is not None and info.zone != member.zone
         ]
 
-    def _blockers(self, version: int) -> list[str]:
-        """Return the members that may not support this state machine version and would stop at such an entry."""
-        host, now_s = self._cluster.host, asyncio.get_running_loop().time()
-        members = {*self._cluster.metadata.voters, *self._cluster.metadata.learners} - {self._cluster.node}
-        connected = host.connected_peers() & members
-        self._absent_since_s = {each: self._absent_since_s.get(each, now_s) for each in members - connected}
-        # A version limited to five nodes cannot bootstrap a larger cluster, so no absent node can be running it.
-        waits_s = ABSENT_S_MAX if version <= STATE_MACHINE_VERSION_RECORDED else 0.0
-        gone = {each for each, since_s in self._absent_since_s.items() if now_s - since_s >= waits_s}
-        return sorted(self._cluster.members_without_version(self._cluster.metadata, version) - gone)
-
 
 def _command(member: NodeAddress, limit: int) -> PutNode | None:
     """Return the command that registers a bootstrap member, or None if it has no peer address."""
@@ -178,7 +153,7 @@ def _command(member: NodeAddress, limit: int) -> PutNode | None:
 
 
 def _address(info: NodeInfo) -> NodeAddress:
-    # Earlier versions stored wildcard addresses.
+    # Stored data: early releases stored wildcard addresses.
     return NodeAddress(info.name, *map(dialable, _reached(info)))
 
 

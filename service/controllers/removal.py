@@ -28,7 +28,6 @@ from tallymq.service.core.queries.replica_queries import (
     is_settled,
     shards_of,
 )
-from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.answers import GroupRecord, TopicInfo
 from tallymq.txn.model.commands import (
     Command,
@@ -40,7 +39,7 @@ from tallymq.txn.model.commands import (
     UndeleteTopic,
 )
 from tallymq.txn.model.outcomes import GroupDropped, QueueDropped, Rejection
-from tallymq.txn.model.types import ALL_METADATA, MACHINE_VERSION_19, MetadataChanged
+from tallymq.txn.model.types import ALL_METADATA, MetadataChanged
 from tallymq.txn.queries import lookup
 
 REMOVED_AT_ONCE = 1_000
@@ -125,7 +124,6 @@ class Removal:
 
     async def _copy_departure(self, shard: Shard, command: CopyDeparture, metadata_index: int) -> None:
         require_deletions_seen(shard, metadata_index)
-        await require_version(self._cluster, shard, MACHINE_VERSION_19)
         await self._cluster.require(shard, command)
 
     async def _try(self, work: Awaitable[None]) -> bool:

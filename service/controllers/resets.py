@@ -19,7 +19,6 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import has_reset
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.commands import EndReset
 from tallymq.txn.model.state import PendingReset
 from tallymq.txn.model.types import QueueTarget
@@ -121,7 +120,6 @@ class Resets:
             for target in targets
             if not has_reset(shard, pending.group, pending.topic_id, [target.queue], pending.reset.time_ms)
         ]
-        await require_version(self._cluster, shard)
         for start in range(0, len(commands), PROPOSED_AT_ONCE):
             proposals = (self._cluster.require(shard, each) for each in commands[start : start + PROPOSED_AT_ONCE])
             # Wait for every proposal before raising, so that none is still in flight in the next round.

@@ -23,7 +23,7 @@ from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.leases import Leases, TopicActivity
 from tallymq.service.core.consume.presence import Usage
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.observability.metrics import Metrics
@@ -113,9 +113,7 @@ class StalledConsumerScan:
         metadata = self._cluster.metadata
         nodes = sorted({self._cluster.node, *metadata.voters, *metadata.learners})
         replies = await asyncio.gather(*(self._ask(node, pairs) for node in nodes))
-        if any(isinstance(each, Refused) and each.name == Error.UPGRADE_UNFINISHED for each in replies):
-            # A node before 0.8.0 may get the acknowledgements, and cannot say so. The shards of one that is down move.
-            return [], {}
+        # The shards of a node that is down move, and its consumers with them.
         answers = [each for each in replies if not isinstance(each, Refused)]
         latest = {
             pair: TopicActivity(
@@ -131,16 +129,9 @@ class StalledConsumerScan:
         groups = sorted({group for group, _ in pairs})
         try:
             usage = await call(Messaging.group_usage, SYSTEM, groups)
-            try:
-                return usage, await call(Leases.topic_activity, SYSTEM, pairs)
-            except Refused as refused:
-                if refused.name != Error.UPGRADE_UNFINISHED:
-                    raise
-            # A node of 0.8.0 knows only whole groups, so what a group does there counts for each of its topics.
-            idle_ms = await call(Leases.since_acknowledgement_ms, SYSTEM, groups)
+            return usage, await call(Leases.topic_activity, SYSTEM, pairs)
         except Refused as refused:
             return refused
-        return usage, [TopicActivity(usage.absent_ms(group), idle_ms[group]) for group, _ in pairs]
 
 
 def _patience_ms(group: GroupInfo, topic: str) -> int:

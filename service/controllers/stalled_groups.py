@@ -16,7 +16,7 @@ from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import KEEP_ALIVE_S, Usage
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.host import Shard
 from tallymq.service.core.messaging import Messaging
@@ -111,9 +111,7 @@ class StalledGroups:
         metadata = self._cluster.metadata
         nodes = {self._cluster.node, *metadata.voters, *metadata.learners}
         replies = await asyncio.gather(*(self._ask(node, names) for node in nodes))
-        if any(isinstance(each, Refused) and each.name == Error.UPGRADE_UNFINISHED for each in replies):
-            # A node of the first release serves consumers, but cannot say so. Those of a node that is down move away.
-            return {}
+        # The consumers of a node that is down move away.
         answers = [each for each in replies if isinstance(each, Usage)]
         now_ms, found = self._cluster.clock_ms, {}
         for name in names:

@@ -17,9 +17,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import forgotten_index, group_pages
-from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.model.commands import DeletedGroup, ForgetGroups
-from tallymq.txn.model.types import MACHINE_VERSION_12
 
 KEPT_MS = 3_600_000
 """A tombstone stays at least this long, so that the shards of one backup agree on whether its group exists."""
@@ -77,7 +75,7 @@ class Tombstones:
     async def _forget(self, shard: Shard, old: list[DeletedGroup], passed: int) -> None:
         """Advance a shard past these deletions, and at least to `passed`. Raises Refused."""
         goal = max(old[-1].deletion if old else 0, passed)
-        while forgotten_index(shard) < goal and await enable_version(self._cluster, shard, MACHINE_VERSION_12):
+        while forgotten_index(shard) < goal:
             start = bisect_right(old, forgotten_index(shard), key=_deletion)
             until = old[start + FORGOTTEN_AT_ONCE].deletion if start + FORGOTTEN_AT_ONCE < len(old) else goal
             # One entry may have deleted several groups, which must go together.

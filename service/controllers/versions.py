@@ -1,6 +1,6 @@
-"""Puts the state machine versions from 14 on in force on each shard, once all nodes support them and none holds them.
+"""Puts the newest state machine version in force on each shard, once all nodes support it and none holds it.
 
-None of them can wait for its first command, because a node may be down by then, and some have no command.
+A version cannot wait for its first command, because a node may be down by then, and some versions have no command.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import enable_version
-from tallymq.txn.model.types import MACHINE_VERSION_14, STATE_MACHINE_VERSION
+from tallymq.txn.model.types import MACHINE_VERSION_MIN, STATE_MACHINE_VERSION
 
 RETRY_MS = 1_000
-NEWEST_FIRST = tuple(reversed(range(MACHINE_VERSION_14, STATE_MACHINE_VERSION + 1)))
+NEWEST_FIRST = tuple(reversed(range(MACHINE_VERSION_MIN, STATE_MACHINE_VERSION + 1)))
 
 log = structlog.get_logger("tallymq.service.controllers.versions")
 

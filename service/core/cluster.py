@@ -17,6 +17,7 @@ from tallymq.service.core import current_change, leaderless
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.host import Host, Shard
 from tallymq.service.core.links import LinkMap
+from tallymq.service.core.member_versions import MemberVersions
 from tallymq.service.core.read_marks import ReadMarks
 from tallymq.service.core.shares.time_slices import SharedTimeSlice, answer_of
 from tallymq.service.core.signals import Signal
@@ -26,9 +27,8 @@ from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Command
 from tallymq.txn.model.layout import Layout
 from tallymq.txn.model.outcomes import Result
-from tallymq.txn.model.types import MACHINE_VERSION_11, MetadataChanged
-from tallymq.txn.model.versions import machine_version
-from tallymq.txn.queries import cross_shard, lookup
+from tallymq.txn.model.types import MetadataChanged
+from tallymq.txn.queries import lookup
 
 Given = TypeVarTuple("Given")
 Answer = TypeVar("Answer")
@@ -117,10 +117,7 @@ class Cluster:
         self.leader_changed.subscribe(lambda _: self._wake_route_waiters())
         # Weak, so that an event goes with its last waiter: its queue may never grow again.
         self._growth = WeakValueDictionary[tuple[str, int], asyncio.Event]()
-        self._reported_versions: dict[str, int] = {}
-        self._holds_upgrades = holds_upgrades
-        self._reported_holds: dict[str, bool] = {}
-        self._is_forgetting = False
+        self.versions = MemberVersions(node, host, self.held, holds_upgrades)
 
     @property
     def shards(self) -> Mapping[int, Shard]:
@@ -271,83 +268,6 @@ class Cluster:
         """Return the shards that this node leads."""
         return [shard for shard in self.host.shards.values() if shard.is_leader]
 
-    def members_support(self, shard: Shard, version: int) -> bool:
-        """Return whether all members of a shard support a state machine version, as recorded or as they report."""
-        return cross_shard.recorded_version(shard.view) >= version or not self.members_without_version(shard, version)
-
-    def require_known(self, shard: Shard, command: Command) -> None:
-        """Raise Refused UPGRADE_UNFINISHED unless all members of a shard support the command's version."""
-        version = machine_version([command])
-        if not self.members_support(shard, version):
-            raise self.upgrade_unfinished(self.members_without_version(shard, version), version)
-
-    def upgrade_unfinished(self, nodes: set[str], version: int) -> Refused:
-        """Return the error for a call that needs a version which these nodes keep from the cluster."""
-        if not self._is_held(version):
-            return Refused(Error.UPGRADE_UNFINISHED, ", ".join(sorted(nodes)))
-        if cross_shard.recorded_version(self.metadata.view) < MACHINE_VERSION_11:
-            message = "This node does not know the cluster's formats yet."
-            hint = "A new cluster chooses them once all its nodes have started: see `tallymq cluster health`."
-        else:
-            message = "The upgrade is held, and this request needs the new formats."
-            hint = "Once all nodes run the new version, run `tallymq cluster finish-upgrade`. It cannot be undone."
-        return Refused(Error.UPGRADE_UNFINISHED, message=message, hint=hint)
-
-    def members_without_version(self, shard: Shard, version: int) -> set[str]:
-        """Return the members of a shard that have not reported support for a version, and the nodes that hold it."""
-        members = self._note_reports(shard)
-        outdated = {each for each in members if self._reported_versions.get(each, 0) < version}
-        return outdated | self.upgrade_holders() if self._is_held(version) else outdated
-
-    def upgrade_holders(self) -> set[str]:
-        """Return the nodes with the setting `hold_upgrades`. One is enough, because a raise cannot be undone."""
-        self._note_reports(self.metadata)
-        # The members of other shards count too: a joined node with an empty replica of the metadata knows only those.
-        holders = {each for each, holds in self._reported_holds.items() if holds}
-        return holders | {self.node} if self._holds_upgrades(self.node) else holders
-
-    @property
-    def is_new(self) -> bool:
-        """Whether the cluster has yet to choose its formats. Only the leader of the metadata shard can tell."""
-        return self.metadata.is_leader and cross_shard.recorded_version(self.metadata.view) < MACHINE_VERSION_11
-
-    def _is_held(self, version: int) -> bool:
-        """Return whether a version waits for the operator. Those before 11 change no format."""
-        if version < MACHINE_VERSION_11 or version <= cross_shard.recorded_version(self.metadata.view):
-            return False
-        return not self.is_new and bool(self.upgrade_holders())
-
-    def _note_reports(self, shard: Shard) -> set[str]:
-        """Remember what the other members of a shard have reported since this node started, and return them.
-
-        A connected member counts by its current report, because it may have restarted with another version. A
-        disconnected one counts by its last report, so that a node that is down does not block transactions: its store
-        prevents a downgrade below that version for as long as it is a member.
-        """
-        members = {*shard.voters, *shard.learners} - {self.node}
-        connected = self.host.connected_peers()
-        for each in members:
-            reported = self.host.machine_version_of(each)
-            if reported or each in connected:
-                self._reported_versions[each] = reported
-                self._reported_holds[each] = self._holds_upgrades(each)
-        return members
-
-    def membership_changed(self) -> None:
-        """Forget the versions of nodes that belong to no local shard: they may return empty, with another version."""
-        if not self._is_forgetting:
-            # Coalesced: when a node joins or leaves, hundreds of shards change in one loop iteration.
-            self._is_forgetting = True
-            asyncio.get_running_loop().call_soon(self._forget_non_members)
-
-    def _forget_non_members(self) -> None:
-        self._is_forgetting = False
-        members = {each for shard in self.held() for each in (*shard.voters, *shard.learners)}
-        self._reported_versions = {
-            each: reported for each, reported in self._reported_versions.items() if each in members
-        }
-        self._reported_holds = {each: holds for each, holds in self._reported_holds.items() if each in members}
-
     def shard_of_handle(self, number: int) -> Shard:
         """Return the shard that a handle names. Raises Refused WRONG_HANDLE if there is none."""
         shard = self.host.shards.get(number)
@@ -386,6 +306,7 @@ class Cluster:
             raise self.not_leader(shard)
         sizes = () if self.charges is None else self.charges.admit(shard, command)
         try:
+            self.versions.raise_to_minimum(shard)
             future = shard.piggyback(command) if may_linger else shard.propose(command, bodies)
         except raftlog_errors.NotLeader:
             raise self.not_leader(shard) from None

@@ -215,9 +215,6 @@ class Host(Protocol):
     def set_admits(self, node: str, *, admits: bool) -> None:
         """Record that this node, or a connected peer, has gained or lost the ability to admit joining nodes."""
 
-    def service_peers(self) -> frozenset[str]:
-        """Return the names of the nodes that `send_to_service` can reach now."""
-
     def send_to_service(self, peer: str, payload: bytes) -> bool:
         """Send a message to another node's service. Returns False, and sends nothing, if that is impossible now."""
 

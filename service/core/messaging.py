@@ -183,6 +183,6 @@ class Messaging:
         await self.pace.wait(sum([len(batch.records) for batch in frame.batches]))
         if frame.request is None and not frame.record_requests:
             return frame, None
-        shard = await self._frames.enable_requests(frame)
+        shard = self._frames.check_requests(frame)
         frame = self._with_own_requests(principal, frame)
         return frame, await self._frames.wait_for_original(shard, principal.name, frame)

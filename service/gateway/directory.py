@@ -169,10 +169,6 @@ class GatewayDirectory:
         """Return the latest epoch that a route has shown."""
         return self._epoch
 
-    def is_outdated(self, node: str) -> bool:
-        """Return False: a node that accepts a link serves forwarded calls."""
-        return False
-
     def learn(self, route: Route, node: str = "") -> None:
         """Cache the leaders, the topics and the time of a route. `node` is its sender, if that is known."""
         leaders = {each.shard: each.leader for each in route.shards}

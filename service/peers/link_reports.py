@@ -59,7 +59,7 @@ class LinkReports:
         """Send the report to each peer that lacks it, and return whether all have it now."""
         host = self._cluster.host
         message = relay_pb2.Relay(link_report=relay_pb2.LinkReport(connected_nodes=sorted(connected)))
-        peers = sorted(host.service_peers() & connected)
+        peers = sorted(connected)
         for peer in peers:
             if self._sent.get(peer) != connected and host.send_to_service(peer, message.SerializeToString()):
                 self._sent[peer] = connected

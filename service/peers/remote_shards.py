@@ -84,7 +84,7 @@ class RemoteShards:
 
     def start(self) -> None:
         """Announce this node's shards to all connected peers."""
-        for node in self._cluster.host.service_peers():
+        for node in self._cluster.host.connected_peers():
             self.peer_connected(node)
 
     def close(self) -> None:

@@ -30,7 +30,6 @@ from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers.rpc import PeerRpc
 from tallymq.txn.model.commands import Resolution, Resolve
 from tallymq.txn.model.outcomes import Answers, Rejection, Resolved
-from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries.apply_cost import resolutions_in_chunks
 
 ASKED_MAX = 64
@@ -84,7 +83,7 @@ class ResolutionRpc:
 
     async def _execute(self, shard: Shard, request: ResolutionRequest) -> list[int] | None:
         """Execute a request on a shard that is led here. Return None if it may not have been applied."""
-        if not shard.is_leader or not self._cluster.members_support(shard, machine_version([request])):
+        if not shard.is_leader:
             return None
         try:
             if isinstance(request, Resolve):

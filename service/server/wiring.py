@@ -94,7 +94,7 @@ class Parts:
         events.leadership.subscribe(lambda shard, _: remote.leadership_changed(shard))
         events.leader_changed.subscribe(cluster.leader_changed)
         events.shard_added.subscribe(remote.add_shard)
-        events.membership_changed.subscribe(lambda _: cluster.membership_changed())
+        events.membership_changed.subscribe(lambda _: cluster.versions.membership_changed())
         events.peer_connected.subscribe(lambda _: access.authorizer.peer_connected())
         self.data = data = DataPath(cluster, settings, metrics, random, events)
         events.peer_connected.subscribe(rpc.connected, remote.peer_connected)
@@ -223,7 +223,7 @@ class Parts:
         return self.broker.dispatcher.serve(method)
 
     def _connect_peers(self) -> None:
-        for node in self.cluster.host.service_peers():
+        for node in self.cluster.host.connected_peers():
             self.rpc.connected(node)
             self.data.checks.forwarder.peer_connected(node)
 

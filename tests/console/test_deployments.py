@@ -1,8 +1,6 @@
 """The console on an unprotected connection, during a rolling upgrade, and while a shard has no leader."""
 
 from tallymq.proto import admin_pb2
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.fronts.http.guard import Guard
@@ -41,17 +39,6 @@ async def test_cookies_are_secure_if_the_browser_used_https_to_a_proxy(tmp_path)
         ]:
             cookie = (await http.send("GET /console/login", headers=headers)).headers["Set-Cookie"]
             assert ("; Secure" in cookie, cookie.startswith("__Host-")) == (is_secure, is_bound), headers
-
-
-async def test_a_node_of_the_first_release_is_not_reported_as_down(tmp_path, monkeypatch):
-    async def outdated(*_):
-        raise Refused(Error.UPGRADE_UNFINISHED)
-
-    async with http_node(tmp_path) as http:
-        monkeypatch.setattr(Admin, "get_node", outdated)
-        for address in ("/", "/console/map", "/console/cluster"):
-            assert b"runs an older release" in (await http.send(f"GET {address}")).body
-        assert (await http.send("GET /console/groups")).status == 200
 
 
 async def test_dead_letters_that_could_not_be_counted_are_not_reported_as_none(tmp_path, monkeypatch):

@@ -83,7 +83,7 @@ class VirtualLinks:
     def greeting(self, peer: str) -> Greeting | None:
         if peer not in self._others:
             return None
-        return Greeting(peer, machine_version=STATE_MACHINE_VERSION, takes_service=True, takes_heartbeats=True)
+        return Greeting(peer, machine_version=STATE_MACHINE_VERSION)
 
     def set_peers(self, peers: Addresses) -> None:
         """Do nothing: all nodes stay connected."""

@@ -267,6 +267,7 @@ def join_request(**changes: object) -> admin_pb2.JoinRequest:
     plain = {
         "token": NEW, "certificate_request": signing_request(), "client_address": "127.0.0.1:7470",
         "peer_address": "127.0.0.1:7471", "version": "1", "format_version": FORMAT_VERSION,
+        "machine_version": STATE_MACHINE_VERSION,
     }  # fmt: skip
     return A.JoinRequest(**plain | changes)
 

@@ -45,8 +45,6 @@ class Host:
     def connected_peers(self) -> frozenset[str]:
         return self._node.world.network.connected(self._node.name) if self.sees_peers else frozenset()
 
-    service_peers = connected_peers
-
     def membership(self, shard: int) -> Membership:
         return self._node.members[shard].membership
 

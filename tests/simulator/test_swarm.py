@@ -11,7 +11,7 @@ import pytest
 
 from tallymq.txn.model import commands
 from tallymq.txn.model.outcomes import DeadLettersRemoved, RangesDone, Rejection
-from tallymq.txn.model.types import Put
+from tallymq.txn.model.types import MACHINE_VERSION_MIN, Put
 from tallymq.txn.queries import cross_shard
 from tests.simulator.reduction import Reduction
 from tests.simulator.run import SERVICE, run, run_with
@@ -43,7 +43,7 @@ SCENARIOS = {
         [coverage.QUOTA_IN_NEW_EPOCH, coverage.TRANSACTION_IN_NEW_EPOCH],
     ),
     "upgrade": (
-        Plan(features=("tenants", "delays"), faults=("small steps",), old_version=11),
+        Plan(features=("tenants", "delays", "filters"), faults=("small steps",), old_version=MACHINE_VERSION_MIN),
         [coverage.MIXED_VERSIONS, coverage.UPGRADE_WITH_DATA, coverage.CHANGE_IN_COUNTING],
     ),
     "deletion": (

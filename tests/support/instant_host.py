@@ -266,9 +266,6 @@ class InstantHost:
     def connected_peers(self) -> frozenset[str]:
         return self.connected
 
-    def service_peers(self) -> frozenset[str]:
-        return frozenset(self.services_told)
-
     def send_to_service(self, peer: str, payload: bytes) -> bool:
         if peer not in self.services_told or len(payload) > self.service_bytes_max:
             return False

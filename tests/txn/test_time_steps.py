@@ -12,8 +12,8 @@ from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import Rejection, RequestRepeated, Stored
 from tallymq.txn.model.types import (
-    MACHINE_VERSION_15,
-    MACHINE_VERSION_18,
+    PURGES_VERSION,
+    TURNS_VERSION,
     Batch,
     Coordinator,
     Identity,
@@ -122,7 +122,7 @@ def test_a_delay_that_a_jump_ends_waits_for_a_correction(shard, is_undone):
 
 
 def upgrade(shard):
-    shard.do(c.RaiseVersion(MACHINE_VERSION_15))
+    shard.do(c.RaiseVersion(PURGES_VERSION))
 
 
 @pytest.mark.parametrize(("jump_ms", "wait_ms"), [(120_000, 41), (8 * HOUR_MS, 10_000), (8 * DAY_MS, GRACE_MS)])
@@ -260,7 +260,7 @@ def test_many_jumps_are_merged_and_none_is_lost(shard):
 
 
 def test_a_will_that_moves_back_still_counts_towards_its_tenants_storage(shard):
-    shard.apply(c.RaiseVersion(MACHINE_VERSION_18), c.CountUsage(100))
+    shard.apply(c.RaiseVersion(TURNS_VERSION), c.CountUsage(100))
     step(shard, DAY_MS)
     shard.do(c.OpenMqttSession(bytes(32), "shop/", 1, 1, False, HOUR_MS, will=b"gone", will_delay_ms=HOUR_MS))
     shard.do(c.CloseMqttSession(1, 1, HOUR_MS, with_will=True, progress=b""))

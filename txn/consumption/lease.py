@@ -43,7 +43,7 @@ from tallymq.txn.model.commands import FilteredLease, JoinGroup, Lease
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Leased, LeasedSpan, Rejection
 from tallymq.txn.model.state import CursorState, GroupState, InFlightRange, Mark, QueueEntry, QueueState
-from tallymq.txn.model.types import MACHINE_VERSION_18
+from tallymq.txn.model.types import TURNS_VERSION
 
 RECORDS_MAX = SPAN_MAX
 """The most records in one lease. It bounds the bit set of an in-flight range, which is a group's largest value."""
@@ -207,7 +207,7 @@ def _lease_in_turn(
     budget: ReadBudget,
 ) -> tuple[CursorState, list[LeasedSpan]]:
     """Lease refunded messages, then the kind whose turn it is, then the other, and record whose turn is next."""
-    has_turns = cursor.waiting > 0 and versioning.known(draft) >= MACHINE_VERSION_18
+    has_turns = cursor.waiting > 0 and versioning.known(draft) >= TURNS_VERSION
     refunded: list[LeasedSpan] = []
     if has_turns:
         # Older replicas lease refunded and due messages in one pass. That takes more if a range fits only in part.
@@ -346,7 +346,7 @@ def _lease_waiting(
 
 def _postponed_until_ms(draft: Draft, in_flight: InFlightRange) -> int:
     """Return when a due range's last postponement ended, or 0. Without it, a running poll would look overdue."""
-    if in_flight.is_postponed and versioning.known(draft) >= MACHINE_VERSION_18:
+    if in_flight.is_postponed and versioning.known(draft) >= TURNS_VERSION:
         return in_flight.due_ms
     return in_flight.postponed_until_ms
 
@@ -491,7 +491,7 @@ def _new_per_key(draft: Draft, cursor: CursorState, budget: ReadBudget, backlog:
     each run is therefore blocked, and comes later with a due message.
     """
     do_keys_compete = cursor.is_turn_of_new or backlog > key_lock.SCANNED_MAX
-    if budget.key_records > 1 and do_keys_compete and versioning.known(draft) >= MACHINE_VERSION_18:
+    if budget.key_records > 1 and do_keys_compete and versioning.known(draft) >= TURNS_VERSION:
         return 1
     return budget.key_records
 

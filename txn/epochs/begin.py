@@ -17,7 +17,7 @@ from tallymq.txn.metadata.versioning import raise_version
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import DropMqttServer, RaiseVersion
 from tallymq.txn.model.state import CursorState
-from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_14
+from tallymq.txn.model.types import REFUNDS_VERSION, TIME_STEPS_VERSION
 from tallymq.txn.mqtt.layout import SERVERS, Server, last_number
 from tallymq.txn.mqtt.sessions import drop_server
 from tallymq.txn.queries.cross_shard import recorded_version
@@ -70,7 +70,7 @@ def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, rep
     # Epochs need version 11, and jumps 14. Newer ones than the data has are left to the running cluster, which may hold
     # upgrades. Each node restores by itself, so a setting must not decide here: the replicas would differ.
     newest_ms = max(shard.last_ms for shard in shards)
-    needed = MACHINE_VERSION_14 if needs_jump(newest_ms, shards[0].epoch) else MACHINE_VERSION_11
+    needed = TIME_STEPS_VERSION if needs_jump(newest_ms, shards[0].epoch) else REFUNDS_VERSION
     version = max(needed, *(recorded_version(shard.view) for shard in shards))
     for shard in reversed(shards):
         with shard.edit() as draft:
@@ -82,7 +82,7 @@ def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, rep
                 counts = draft.counts()
                 draft.put_counts(replace(counts, topic_id_next=max(counts.topic_id_next, shard.epoch)))
             raise_version(draft, RaiseVersion(version))
-            if version >= MACHINE_VERSION_14:
+            if version >= TIME_STEPS_VERSION:
                 # A shard that starts empty has nothing to age, but only a jump lets it follow a corrected clock.
                 time_steps.jump_to_epoch(draft, shard.last_ms or newest_ms)
             draft.put(keys.EPOCH, EpochState(shard.epoch, draft.index))

@@ -30,7 +30,7 @@ from tallymq.txn.model.commands import CheckSent, RecordChecks, StepTime
 from tallymq.txn.model.draft import Draft, decode, encode
 from tallymq.txn.model.outcomes import Done
 from tallymq.txn.model.state import CursorState, DelayedState, HalfState, InFlightRange, Jump, Mark
-from tallymq.txn.model.types import MACHINE_VERSION_15, MACHINE_VERSION_18, Struct
+from tallymq.txn.model.types import PURGES_VERSION, TURNS_VERSION, Struct
 from tallymq.txn.mqtt import layout, sessions
 
 JUMPS_MAX = 64
@@ -105,7 +105,7 @@ def jump_to_epoch(draft: Draft, last_ms: int) -> None:
 
 def _new_grace_ms(draft: Draft, command: StepTime) -> int | None:
     """Return the wait after a new jump, or None before the state machine version that stores it."""
-    if draft.machine_version() < MACHINE_VERSION_15:
+    if draft.machine_version() < PURGES_VERSION:
         return None
     grace_ms = GRACE_MS * (command.to_ms - command.from_ms) // FULL_GRACE_JUMP_MS
     if earlier := jumps.state_of(draft).jumps:
@@ -246,7 +246,7 @@ def _move_will(draft: Draft, key: bytes, work: _Rescheduling) -> None:
     pending = draft.get(key, layout.PendingWill)
     assert pending is not None, "the key was just read"
     sessions.put_will(draft, key, replace(pending, due_ms=_moved_ms(pending.due_ms, work)))
-    if draft.machine_version() >= MACHINE_VERSION_18:
+    if draft.machine_version() >= TURNS_VERSION:
         # Replacing the will has deducted it from its tenant's usage. Older replicas leave it so.
         sessions.recount(draft, layout.SESSIONS + layout.session_of_will(key))
 

@@ -14,7 +14,7 @@ from tallymq.txn.model.commands import CancelDelayed
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Cancelled, Rejection
 from tallymq.txn.model.state import DelayedId, DelayedState, FrameBatch, FrameState, HalfState, QueueState
-from tallymq.txn.model.types import MACHINE_VERSION_16
+from tallymq.txn.model.types import PURGED_SPANS_VERSION
 
 
 def cancel(draft: Draft, command: CancelDelayed) -> Cancelled | Rejection:
@@ -71,7 +71,7 @@ def queue_of(draft: Draft, message_id: bytes) -> int:
 def purge(draft: Draft, state: QueueState, key: bytes, delayed: DelayedState) -> QueueState:
     """Cancel all records of the DelayedState at `key`. Return its queue, which the caller must store."""
     records = bits.unpack(delayed.selected)
-    if draft.machine_version() < MACHINE_VERSION_16:
+    if draft.machine_version() < PURGED_SPANS_VERSION:
         return _cancel_records(draft, state, key, delayed, records)
     purged_ids.add(draft, key, delayed)
     return _remove_records(draft, state, key, delayed, records)

@@ -9,7 +9,7 @@ from tallymq.txn.messages.queue import append, load
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import DelayedState, QueueState, Source
-from tallymq.txn.model.types import MACHINE_VERSION_15
+from tallymq.txn.model.types import PURGES_VERSION
 
 
 def due_later(times: bytes, selected: int, now_ms: int) -> dict[int, int]:
@@ -43,7 +43,7 @@ def delay(
     reference = source.reference
     delayed_records = 0
     is_indexed = delayed_index.is_enabled(draft)
-    stores_publish_time = draft.machine_version() >= MACHINE_VERSION_15
+    stores_publish_time = draft.machine_version() >= PURGES_VERSION
     for due_ms, selected in later.items():
         key = keys.delayed_key(queue_id, due_ms, reference.index, reference.batch)
         # An earlier decision may have committed other records of this batch with the same delivery time.

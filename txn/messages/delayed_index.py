@@ -10,7 +10,7 @@ from __future__ import annotations
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import MARK, DelayedId, DelayedState, Mark, Source
-from tallymq.txn.model.types import MACHINE_VERSION_11
+from tallymq.txn.model.types import REFUNDS_VERSION
 
 KEPT_MS = 24 * 60 * 60 * 1000
 INDEXED_AT_ONCE = 1_024
@@ -19,7 +19,7 @@ INDEXED_AT_ONCE = 1_024
 
 def is_enabled(draft: Draft) -> bool:
     """Return whether new delayed messages are indexed."""
-    return draft.machine_version() >= MACHINE_VERSION_11
+    return draft.machine_version() >= REFUNDS_VERSION
 
 
 def is_complete(draft: Draft) -> bool:

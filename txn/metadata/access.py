@@ -26,7 +26,7 @@ from tallymq.txn.model.commands import (
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import MARK, Mark
-from tallymq.txn.model.types import MACHINE_VERSION_12
+from tallymq.txn.model.types import ACCOUNTING_VERSION
 
 USERS_MAX = 5_000
 """The most principals with keys or grants. An administrator's recovery may exceed it."""
@@ -79,7 +79,7 @@ def delete_user(draft: Draft, command: DeleteUser) -> Done | Rejection:
     """Delete a user with its keys, grants and quotas, and orphan its webhooks and mirrors."""
     name = command.name
     result = Rejection.UNKNOWN_USER if _user(draft, name) is None else _store(draft, name, UserState())
-    if not isinstance(result, Rejection) and versioning.known(draft) >= MACHINE_VERSION_12:
+    if not isinstance(result, Rejection) and versioning.known(draft) >= ACCOUNTING_VERSION:
         drop_quotas(draft, name)
         owners.orphan(draft, lambda owner: owner == name)
         deletions.record(draft, tenant_subject(name), name)
@@ -158,7 +158,7 @@ def _add_key(draft: Draft, name: str, user: UserState, key: AccessKey, *, is_lim
             user = replace(user, keys=tuple(each for each in user.keys if not 0 < each.expires_ms <= now_ms))
         if len(user.keys) >= KEYS_MAX:
             return Rejection.TOO_MANY_KEYS
-        if not user.created_ms and versioning.known(draft) >= MACHINE_VERSION_12:
+        if not user.created_ms and versioning.known(draft) >= ACCOUNTING_VERSION:
             user = replace(user, id=draft.index)
         added = replace(key, created_ms=draft.stamped_ms)
         user = replace(user, keys=(*user.keys, added), created_ms=user.created_ms or draft.stamped_ms)

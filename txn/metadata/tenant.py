@@ -17,7 +17,7 @@ from tallymq.txn.model.commands import DeleteTenant, PutDefaultQuotas, PutQuotas
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import QuotaSummary, TopicState
-from tallymq.txn.model.types import MACHINE_VERSION_12, NO_QUOTAS, Quotas
+from tallymq.txn.model.types import ACCOUNTING_VERSION, NO_QUOTAS, Quotas
 
 TENANTS_MAX = 1_000
 USERS_WITH_QUOTAS_MAX = 7_000
@@ -56,7 +56,7 @@ def count_group_name(draft: Draft, name: str) -> None:
     """Count a group name against its tenant, until its tombstone is removed."""
     tenant = tenant_subject(name)
     exists = bool(tenant) and draft.get(keys.quota_key(tenant), Quotas) is not None
-    if exists and versioning.known(draft) >= MACHINE_VERSION_12:
+    if exists and versioning.known(draft) >= ACCOUNTING_VERSION:
         usage.add(draft, keys.group_names_key(tenant), GROUP_NAME_BYTES + len(name))
 
 
@@ -118,7 +118,7 @@ def delete(draft: Draft, command: DeleteTenant) -> Done | Rejection:
     for key, _ in found:
         draft.delete(key)
     _count(draft, tenants=-1, users=1 - len(found))
-    if versioning.known(draft) >= MACHINE_VERSION_12:
+    if versioning.known(draft) >= ACCOUNTING_VERSION:
         deletions.record(draft, deletions.TENANTS, command.subject)
         draft.delete(keys.group_names_key(command.subject))
     return Done()
@@ -151,7 +151,7 @@ def _count(draft: Draft, *, tenants: int, users: int) -> bool:
     """Record a change and its number of new records. Return False, and do nothing, if there would be too many."""
     known = draft.get(keys.QUOTA_SUMMARY, QuotaSummary) or QuotaSummary()
     summary = QuotaSummary(draft.index, known.tenants + tenants, known.users + users)
-    users_max = USERS_WITH_QUOTAS_MAX if versioning.known(draft) >= MACHINE_VERSION_12 else OLD_USERS_WITH_QUOTAS_MAX
+    users_max = USERS_WITH_QUOTAS_MAX if versioning.known(draft) >= ACCOUNTING_VERSION else OLD_USERS_WITH_QUOTAS_MAX
     if summary.tenants > TENANTS_MAX or summary.users > users_max:
         return False
     draft.put(keys.QUOTA_SUMMARY, summary)

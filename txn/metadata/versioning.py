@@ -14,14 +14,14 @@ from tallymq.txn.model.commands import RaiseVersion
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done
 from tallymq.txn.model.state import VersionState
-from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12
+from tallymq.txn.model.types import ACCOUNTING_VERSION, REFUNDS_VERSION
 
 
 def raise_version(draft: Draft, command: RaiseVersion) -> Done:
     """Record the version, unless a higher one is already recorded."""
-    if command.version >= MACHINE_VERSION_11 > known(draft):
+    if command.version >= REFUNDS_VERSION > known(draft):
         delayed_index.begin(draft)
-    if command.version >= MACHINE_VERSION_12 > known(draft):
+    if command.version >= ACCOUNTING_VERSION > known(draft):
         # Earlier versions left the webhooks of a deleted user as they were.
         owners.orphan(draft, lambda owner: owners.is_gone(draft, owner))
     if command.version > known(draft):

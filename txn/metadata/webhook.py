@@ -12,7 +12,7 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.commands import CreateWebhook, DeleteWebhook, DisableWebhook, UpdateWebhook
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
-from tallymq.txn.model.types import MACHINE_VERSION_12
+from tallymq.txn.model.types import ACCOUNTING_VERSION
 from tallymq.txn.model.webhook import NO_SECRET, Webhook, WebhookSummary
 
 WEBHOOKS_MAX, TENANT_WEBHOOKS_MAX = 1_000, 100
@@ -96,7 +96,7 @@ def delete(draft: Draft, command: DeleteWebhook) -> Done | Rejection:
 
 def _owned_by(draft: Draft, webhook: Webhook, owner: str) -> Webhook:
     # The owner may have been deleted since its call was authorized.
-    is_orphaned = versioning.known(draft) >= MACHINE_VERSION_12 and owners.is_gone(draft, owner)
+    is_orphaned = versioning.known(draft) >= ACCOUNTING_VERSION and owners.is_gone(draft, owner)
     return replace(webhook, owner=owner, is_orphaned=is_orphaned)
 
 

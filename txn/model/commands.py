@@ -31,8 +31,6 @@ from tallymq.txn.model.types import (
 )
 from tallymq.txn.model.webhook import Webhook, WebhookSecret
 
-NODES_MAX_VERSION_9 = 16
-"""The highest node limit that state machine versions 9 and 10 support."""
 NODES_MAX_DEFAULT = 5
 """The node limit if a command states none. A higher limit needs state machine version 9, because older versions would
 ignore it and reject a command that the other replicas accept."""

@@ -37,38 +37,23 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 19: a group can leave a topic.
 - 20: a group stores who set its filter, and a deleted group leaves the mirrors that follow it.
 """
-MACHINE_VERSION_11 = 11
-"""The version that most commands of the second release need. The leader commits RaiseVersion with it before a
-shard's first such command, which also raises the state format."""
-MACHINE_VERSION_12 = 12
-"""The version that follows the second release. The leader commits it with RaiseVersion, like version 11, which it
-includes. If this version changes the behaviour of an older command, the change applies only once `versioning.known` has
-reached this version. Otherwise the replicas would diverge.
-"""
-MACHINE_VERSION_13 = 13
-"""The leader commits RaiseVersion with this version before a shard's first shipment."""
-MACHINE_VERSION_14 = 14
-"""RaiseVersion with this version is committed to every shard as soon as all nodes support it.
+MACHINE_VERSION_MIN = 19
+"""The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
+other command, so only what is newer needs a check (`service.core.upgrade`)."""
 
-StepTime must already be available if a clock is wrong at the next start.
-"""
-MACHINE_VERSION_15 = 15
-"""Like version 14, this is committed to every shard as soon as all nodes support it. Compaction waits for it."""
-MACHINE_VERSION_16 = 16
-"""Committed like version 15. It adds no command, and changes what PurgeDelayed stores from then on."""
-MACHINE_VERSION_17 = 17
-"""Committed like version 15, so that a handler can postpone a message while a node is down."""
-MACHINE_VERSION_18 = 18
-"""Committed like version 15. It adds RetryNow, and changes what Lease chooses from then on."""
-MACHINE_VERSION_19 = 19
-"""Committed like version 15. It adds LeaveTopic and CopyDeparture."""
+# Stored data: a version that changes what an older command does applies only from the entry that raises the shard to it
+# (`versioning.known`). After a stop, replicas have applied different amounts of an old log, and each must apply the
+# rest by the old rules, or they diverge. So the branches on these versions stay.
+REFUNDS_VERSION = 11
+ACCOUNTING_VERSION = 12
+SHIPMENTS_VERSION = 13
+TIME_STEPS_VERSION = 14
+PURGES_VERSION = 15
+PURGED_SPANS_VERSION = 16
+POSTPONING_VERSION = 17
+TURNS_VERSION = 18
+DEPARTURES_VERSION = 19
 FILTER_SETTERS_VERSION = 20
-"""Committed like version 15. It adds `GroupOptions.filter_setter` and `inherited_filter_ms`, and
-`DeleteGroup.leaves_mirrors`."""
-STATE_MACHINE_VERSION_RECORDED = 8
-"""The version that each shard records once all its members support it, and so the oldest version that a cluster can be
-downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be
-downgraded. Version 10 need not be recorded: its commands leave ordinary state behind."""
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -8,7 +8,7 @@ from tallymq.txn.model.commands import RetainMqttMessage
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import MARK, TopicState
-from tallymq.txn.model.types import MACHINE_VERSION_12
+from tallymq.txn.model.types import ACCOUNTING_VERSION
 from tallymq.txn.mqtt import layout
 from tallymq.txn.mqtt.layout import Retained, Usage, key
 
@@ -20,7 +20,7 @@ def retain(draft: Draft, command: RetainMqttMessage) -> Done | Rejection:
     topic = draft.get(keys.topic_key(command.topic), TopicState)
     if topic is None:
         return Rejection.UNKNOWN_TOPIC
-    if topic.options.paused and (command.message or versioning.known(draft) < MACHINE_VERSION_12):
+    if topic.options.paused and (command.message or versioning.known(draft) < ACCOUNTING_VERSION):
         return Rejection.TOPIC_PAUSED
     place = key(layout.RETAINED, topic.topic_id) + command.name.encode()
     usage_key, size = key(layout.RETAINED_USAGE, topic.topic_id), len(command.message)

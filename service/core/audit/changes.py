@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.audit import catalog
-from tallymq.service.core.audit.outbox import ELECTION_S, LASTING_ERRORS, Outbox, write_to_log
+from tallymq.service.core.audit.outbox import ELECTION_S, Outbox, write_to_log
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import time_left_s
 from tallymq.service.core.operations.model import Arguments, Audit
@@ -79,7 +79,7 @@ class Change:
         try:
             self._outbox.propose(record)
         except Refused as error:
-            if error.name not in LASTING_ERRORS:
+            if error.name != Error.DISK_FULL:
                 raise
             write_to_log(record)
             self._outbox.put(record)

@@ -19,10 +19,8 @@ from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.forwarding.codec import Signature
-from tallymq.service.core.forwarding.directory import NodeDirectory
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.tasks import wait_up_to
-from tallymq.service.core.upgrade import enable_in_order, require_version
 from tallymq.txn.metadata import audit
 from tallymq.txn.model.audit import STARTED, AuditRecord
 from tallymq.txn.model.commands import RecordAudit
@@ -37,8 +35,6 @@ ELECTION_S = 3.0
 ANSWER_S = 2.0
 RETRY_S_MIN, RETRY_S_MAX = 0.05, 1.0
 EXPIRY_INTERVAL_S = 600.0
-LASTING_ERRORS = frozenset({Error.UPGRADE_UNFINISHED, Error.DISK_FULL})
-"""Errors that waiting for a moment does not end."""
 
 log = structlog.get_logger("tallymq.service.core.audit")
 _unfiltered_log = structlog.wrap_logger(None, wrapper_class=structlog.make_filtering_bound_logger(logging.INFO))
@@ -132,8 +128,6 @@ class Outbox:
     def propose(self, record: AuditRecord) -> None:
         """On the leader: propose a record, so that no later proposal takes effect without it. Raises Refused."""
         cluster = self._cluster
-        if not enable_in_order(cluster, cluster.metadata):
-            raise Refused(Error.UPGRADE_UNFINISHED)
         proposal = cluster.propose(cluster.metadata, RecordAudit((record,), *self._limits))
         proposal.add_done_callback(lambda done: done.cancelled() or done.exception())
 
@@ -143,7 +137,6 @@ class Outbox:
         if cluster.host.write_error is not None and any(each.denied for each in records):
             # The last free space is for the operator's changes.
             raise Refused(Error.DISK_FULL)
-        await require_version(cluster, cluster.metadata)
         await cluster.require(cluster.metadata, RecordAudit(tuple(records), *self._limits))
 
     async def _run(self) -> None:
@@ -154,7 +147,8 @@ class Outbox:
             except Exception as error:
                 if not isinstance(error, Refused | TimeoutError):
                     log.exception("storing audit records failed")
-                if isinstance(error, Refused) and error.name in LASTING_ERRORS:
+                if isinstance(error, Refused) and error.name == Error.DISK_FULL:
+                    # Waiting for a moment does not end this error.
                     self._waits_until_s = loop.time()
                 self._waits_until_s = self._waits_until_s or loop.time() + ELECTION_S
                 pause_s = min(2 * pause_s, RETRY_S_MAX)
@@ -185,8 +179,6 @@ class Outbox:
         async with asyncio.timeout(ANSWER_S):
             if metadata.is_leader:
                 await self.store(batch)
-            elif NodeDirectory(self._cluster).is_outdated(leader):
-                raise Refused(Error.UPGRADE_UNFINISHED)
             else:
                 await self._rpc.call(leader, METHOD, SIGNATURE, batch)
         for each in batch:

@@ -43,7 +43,6 @@ from tallymq.service.core.consume.watches import Watches
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.upgrade import require_support
 from tallymq.txn.consumption.lease import KEY_RECORDS_MAX
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.types import MetadataChanged
@@ -112,8 +111,6 @@ class Consumers:
         Raises Refused.
         """
         check_subscription(options)
-        if options.start_at_ms:
-            require_support(self._cluster, self._cluster.metadata)
         await self._usable_topic(options.topic)
         await self._ensure_group(options.group)
         # Look the topic up again. It may have been deleted meanwhile, and only registered subscriptions are notified of
@@ -162,8 +159,6 @@ class Consumers:
     async def fetch(self, options: ConsumerOptions, record_bytes_max: int, wait_ms: int) -> list[Delivered]:
         """Lease messages, waiting up to `wait_ms` for the first. Raises Refused."""
         check_fetch(options, record_bytes_max, wait_ms)
-        if options.start_at_ms:
-            require_support(self._cluster, self._cluster.metadata)
         topic = await self._usable_topic(options.topic)
         await self._ensure_group(options.group)
         if options.start_at_latest or options.start_at_ms or topic.options.priority:
@@ -332,3 +327,6 @@ def _check_options(options: ConsumerOptions) -> None:
     check_range(options.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms", zero=True)
     check_range(options.key_records_max, 1, KEY_RECORDS_MAX, "key_records_max", zero=True)
     check_range(options.key_run_max, 1, KEY_RECORDS_MAX, "key_run_max", zero=True)
+    if options.drops_unknown_queues and options.key_records_max > 1:
+        # It could discard the start of a lease, learn the route, and handle the rest out of key order.
+        raise Refused(Error.CLIENT_TOO_OLD, f"a consumer of group {options.group} cannot keep the order of keys")

@@ -19,7 +19,6 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import positions_of
 from tallymq.service.core.shares.pools import Pools
-from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.answers import DeadLetterInfo, QueueInfo
 from tallymq.txn.model.commands import DiscardDeadLetters, LeasedRange
 from tallymq.txn.queries import lookup
@@ -91,7 +90,6 @@ class DeadLetterReads:
             raise Refused(Error.LEASE_LOST, f"{leased.topic} was recreated")
         key = (leased.lease, leased.queue, leased.first_offset)
         if not lease_ms:
-            await require_version(self._cluster, shard)
             command = DiscardDeadLetters(group, queue.topic, queue.topic_id, queue.queue, (leased.first_offset,))
             await self._cluster.require(shard, command)
             self._leased.get(group, {}).pop(key, None)

@@ -15,7 +15,6 @@ from itertools import islice
 import structlog
 from msgspec.structs import replace
 
-from tallymq.proto.broker_logic.layout import first_count
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.translation import delivery_of, lease_command
 from tallymq.proto.slices import Sliced
@@ -30,13 +29,10 @@ from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.shares.time_slices import TimeSlices
-from tallymq.service.core.upgrade import enable_in_order, enable_version, require_version
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Extend, Lease, LeasedRange
 from tallymq.txn.model.outcomes import Leased, LeasedSpan, Rejection
-from tallymq.txn.model.types import MACHINE_VERSION_17
-from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
 RETRY_S, RETRY_S_MAX = 0.2, 5.0
@@ -87,7 +83,6 @@ class Dispatcher:
         self.topic_id = topic.topic_id
         self.queue = queue
         self._is_ordered = topic.ordered_by_key
-        self._is_in_every_route = queue < first_count(topic)
         self.members: deque[Member] = deque()
         self._cluster = cluster
         self._metrics = metrics
@@ -100,7 +95,6 @@ class Dispatcher:
         self._may_have_messages = True
         self._found = 0
         """An upper bound on the number of messages that the next lease will find."""
-        self._can_refund = False
         self._filtered = FilteredLeases(cluster, self.shard, topic.topic_id, unfiltered)
         self._unfiltered = unfiltered
         self._recheck: asyncio.TimerHandle | None = None
@@ -246,10 +240,6 @@ class Dispatcher:
             given = self._reserve() if has_more or self._can_work() else None
 
     async def _lease(self, member: Member, reserved: tuple[int, int]) -> list[Delivered]:
-        if member.options.start_at_ms:
-            await require_version(self._cluster, self.shard)
-        if (member.options.refund_expired or member.options.no_backoff) and not self._can_refund:
-            self._can_refund = await enable_version(self._cluster, self.shard)
         command = self._command(member, reserved)
         # Assume that the group has no filter until a lease is rejected, so that groups without a filter never pay for
         # the lookup.
@@ -282,27 +272,12 @@ class Dispatcher:
         await self._cluster.ask(self.shard, Extend(self.group, (leased,), lease_ms, begin_attempt=True))
 
     def _command(self, member: Member, reserved: tuple[int, int]) -> Lease:
-        """Return the member's Lease command, without the options that the topic, a replica or the client cannot use."""
+        """Return the member's Lease command, without the options that the topic cannot use."""
         options = member.options
-        if options.key_run_max > 1 and not (
-            self._is_ordered and enable_in_order(self._cluster, self.shard, MACHINE_VERSION_17)
-        ):
-            options = replace(options, key_run_max=0)
+        if not self._is_ordered:
+            options = replace(options, key_run_max=0, key_records_max=0)
         command = lease_command(options, self.queue, *reserved)
-        if self.is_added:
-            command = replace(command, start_at_latest=False)
-        if (command.refund_expired or command.no_backoff) and not self._can_refund:
-            command = replace(command, refund_expired=False, no_backoff=False)
-        if options.drops_unknown_queues and not self._is_in_every_route:
-            # The consumer could discard the start of a lease, learn the route, and handle the rest out of key order.
-            return replace(command, key_records_max=0)
-        if command.reserves_tokens:
-            return command
-        if command.key_records_max and not (
-            self._is_ordered and self._cluster.members_support(self.shard, machine_version([command]))
-        ):
-            return replace(command, key_records_max=0)
-        return command
+        return replace(command, start_at_latest=False) if self.is_added else command
 
     def _finished(self, task: asyncio.Task[None]) -> None:
         self._task = None

@@ -16,18 +16,18 @@ from weakref import WeakValueDictionary
 import structlog
 
 from tallymq.proto.broker_logic.filter_setters import lacks_setter, mirrored_update, with_setter
-from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of, needs_version_13
+from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of
 from tallymq.proto.broker_logic.scanning import filter_update, group_filter
 from tallymq.proto.broker_logic.validation import check_name
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
-from tallymq.service.core.upgrade import enable_version, is_supported, require_support, require_version
+from tallymq.service.core.upgrade import enable_version, is_supported, require_version
 from tallymq.txn.consumption.group_options import has_consumers_filter
 from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.model.commands import UpdateGroup
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION, MACHINE_VERSION_13, FilterSetter
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION, FilterSetter
 from tallymq.txn.queries import lookup
 
 HOLD_S = 1.5
@@ -76,7 +76,6 @@ class FilterClaims:
             if not is_same(wanted, current) and not may_change:
                 raise conflict(group, topic, current)
             if not self._is_claimed(key, wanted):
-                await require_version(cluster, metadata)
                 # The topic may have been deleted while this call waited, and then needs no group.
                 cluster.topic(topic)
                 await ensure_in_metadata(cluster, group)
@@ -141,18 +140,12 @@ class FilterClaims:
             update = with_setter(self._group(update.name), update, setter, cluster.metadata.clock_ms)
         await cluster.require(cluster.metadata, update)
 
-    def require_support(self, group: str, topic: str, wanted: Filter) -> None:
-        """Raise Refused UPGRADE_UNFINISHED for a change to a filter that some node could not compile."""
-        if needs_version_13(wanted) and not is_same(wanted, self._current((group, topic))):
-            require_support(self._cluster, self._cluster.metadata, MACHINE_VERSION_13)
-
     @asynccontextmanager
     async def changing(self, group: str, topic: str, wanted: Filter) -> AsyncIterator[None]:
         """Enter the block once the filter may change to `wanted`, and exclude other changes meanwhile.
 
         Raises Refused.
         """
-        self.require_support(group, topic, wanted)
         key, now_s = (group, topic), asyncio.get_running_loop().time
         lock, began_s = self._locks.setdefault(key, asyncio.Lock()), now_s()
         while True:

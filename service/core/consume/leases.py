@@ -16,11 +16,9 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import Presence
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import Shard
-from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.observability.traffic import Pair, PairCounter, Traffic
 from tallymq.txn.model.commands import Acknowledge, Extend, NegativeAcknowledge, Release
 from tallymq.txn.model.outcomes import RangesDone
-from tallymq.txn.model.types import MACHINE_VERSION_17
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import LeaseCommand, ranges_in_chunks
 
@@ -73,7 +71,6 @@ class Leases:
         """Let leases run for `lease_ms` from now."""
         check_range(lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms")
         shard = self._place(group, ranges)
-        begin_attempt = begin_attempt and await self._can_refund(shard, group)
         held = await self._propose(shard, Extend(group, ranges, lease_ms, begin_attempt))
         for topic in {each.topic for each in ranges}:
             self._presence.seen(group, topic)
@@ -90,19 +87,13 @@ class Leases:
         return await self.release_on(self._place(group, ranges), group, ranges)
 
     async def release_on(self, shard: Shard, group: str, ranges: Ranges) -> list[bool]:
-        """Release ranges of one shard; during a rolling upgrade, cut their leases short instead."""
-        if await self._can_refund(shard, group):
-            return await self._propose(shard, Release(group, ranges))
-        return await self._propose(shard, Extend(group, ranges, LEASE_MS_MIN))
+        """Release ranges of one shard."""
+        return await self._propose(shard, Release(group, ranges))
 
     async def postpone(self, principal: Principal, group: str, ranges: Ranges, *, delay_ms: int) -> list[bool]:
-        """Give back messages for a delivery after `delay_ms`, with the same attempt.
-
-        This is no argument of `release`, because an older leader would ignore it in a forwarded call.
-        """
+        """Give back messages for a delivery after `delay_ms`, with the same attempt."""
         check_range(delay_ms, 1, DELAY_MS_MAX, "delay_ms")
         shard = self._place(group, ranges)
-        await require_version(self._cluster, shard, MACHINE_VERSION_17)
         return await self._propose(shard, Release(group, ranges, delay_ms))
 
     async def since_acknowledgement_ms(self, principal: Principal, groups: Sequence[str]) -> dict[str, int]:
@@ -118,10 +109,6 @@ class Leases:
             TopicActivity(self._presence.absent_ms(*pair), int(acknowledged.pair_idle_s(pair, now_s) * 1_000))
             for pair in pairs
         ]
-
-    async def _can_refund(self, shard: Shard, group: str) -> bool:
-        # A request for an unknown group is rejected, and must not raise the shard's version first.
-        return lookup.group(shard.view, group) is not None and await enable_version(self._cluster, shard)
 
     def _place(self, group: str, ranges: Ranges) -> Shard:
         """Validate the ranges and return the one shard that owns them all."""

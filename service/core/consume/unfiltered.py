@@ -92,7 +92,7 @@ class Unfiltered:
             return
         leases = [LeasedRange(each.topic, each.queue, each.lease, each.first_offset, each.count) for each in found]
         self._follow((options.group, options.topic), leases)
-        for node in self._cluster.host.service_peers():
+        for node in self._cluster.host.connected_peers():
             self._tasks.start(self._tell(node, options, leases))
 
     async def follow_leases(self, group: str, topic: str, leases: list[LeasedRange]) -> None:

@@ -13,8 +13,6 @@ from tallymq.service.core.signals import Signal
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.queries.epoch import epoch_of
 
-FORWARDING_VERSION = 11
-"""Nodes that report this state machine version, or a later one, serve forwarded calls."""
 HANDOVER_MS = 3_000
 """How long the leaders at the ends of a cut link get to transfer their shards before polls report them."""
 
@@ -48,9 +46,6 @@ class Directory(Protocol):
 
     def epoch(self) -> int:
         """Return when the cluster was last restored or recovered, or 0."""
-
-    def is_outdated(self, node: str) -> bool:
-        """Return whether a connected node runs a version that ignores forwarded calls."""
 
     def learn(self, route: Route) -> None:
         """Take note of a route that a node has sent."""
@@ -104,11 +99,6 @@ class NodeDirectory:
     def epoch(self) -> int:
         """Return the epoch of the local metadata replica."""
         return epoch_of(self._cluster.metadata.view)
-
-    def is_outdated(self, node: str) -> bool:
-        """Go by the version in the node's handshake."""
-        host = self._cluster.host
-        return host.machine_version_of(node) < FORWARDING_VERSION and node in host.connected_peers()
 
     def learn(self, route: Route) -> None:
         """Do nothing."""

@@ -249,8 +249,6 @@ class Router:
         """Run an operation once on the named node, and stop waiting if `shard` gets another leader. Raises Refused."""
         if self._local is not None and node == self._local.node:
             return await self._local.run(operation, positional, named)
-        if self._directory.is_outdated(node):
-            raise Refused(Error.UPGRADE_UNFINISHED, f"{node} does not serve forwarded calls")
         try:
             async with self._waits.timeout(shard, node, answer_s):
                 return await self._rpc.call(node, operation.name, signature_of(operation.handler), *positional, **named)

@@ -18,7 +18,6 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.txn.model.commands import Prepare
 from tallymq.txn.model.types import Participant
-from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries.apply_cost import TRANSACTION_COST_MAX, cost_of_participants
 
 
@@ -60,10 +59,4 @@ def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain:
         for number in {participant.shard for participant in participants}:
             cluster.shard_of_handle(number)
         _check_apply_cost(shard, participants)
-    command = with_role(plain, frame)
-    if not cluster.members_support(shard, machine_version([command])):
-        # Only the leader can tell. A node without a replica knows no version of a member that it has lost.
-        cluster.require_leader(shard)
-        # A replica of an older version would halt at this command.
-        raise Refused(Error.JOINT_UNSUPPORTED, f"shard {shard.number}")
-    return command
+    return with_role(plain, frame)

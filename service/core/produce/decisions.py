@@ -11,9 +11,8 @@ from tallymq.raftlog.errors import OutcomeUnknown
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.upgrade import enable_in_order
 from tallymq.txn.messages.transaction import contradicted
-from tallymq.txn.model.commands import ANY_PRINCIPAL, Decide, Decision
+from tallymq.txn.model.commands import Decide, Decision
 from tallymq.txn.model.outcomes import Decided, DecisionOutcome, Rejection, Result
 from tallymq.txn.queries.apply_cost import decisions_in_chunks
 
@@ -22,8 +21,6 @@ _EXPIRED = DecisionOutcome(0, 0, Rejection.HANDLE_EXPIRED)
 
 def propose_decisions(cluster: Cluster, shard: Shard, command: Decide) -> asyncio.Future[Result]:
     """Propose decisions. Raises Refused if they certainly were not proposed; the future may raise raftlog errors."""
-    if command.principal == ANY_PRINCIPAL:
-        enable_in_order(cluster, shard)
     if len(command.decisions) == 1 or not shard.is_leader:
         return cluster.propose(shard, command)
     if all(decision.index <= shard.applied_index for decision in command.decisions):

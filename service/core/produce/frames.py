@@ -40,9 +40,7 @@ from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.service.core.produce.retries import Retries
 from tallymq.service.core.produce.stale_routes import StaleRoutes
 from tallymq.service.core.quotas.enforcer import Enforcer
-from tallymq.service.core.upgrade import enable_in_order, enable_version, require_support
 from tallymq.service.observability.traffic import Traffic
-from tallymq.txn.messages.frame import ACCEPTED_AHEAD_MS_MAX, OLD_DELIVERY_AHEAD_MS_MAX
 from tallymq.txn.messages.shipment import ROWS_BYTES_MAX
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.bits import first
@@ -68,7 +66,7 @@ from tallymq.txn.model.outcomes import (
     Stored,
     StoredBatch,
 )
-from tallymq.txn.model.types import MACHINE_VERSION_13, MACHINE_VERSION_17, Batch, Identity, Shipment
+from tallymq.txn.model.types import Batch, Identity, Shipment
 from tallymq.txn.queries.requests import result_of_retry
 
 
@@ -100,8 +98,8 @@ class Frames:
         self._check_after_ms = check_after_ms
         self._reserved_check_after_ms = reserved_check_after_ms
 
-    async def enable_requests(self, frame: Frame) -> Shard:
-        """Return the frame's shard once it supports request ids. Await this before proposing a frame with one."""
+    def check_requests(self, frame: Frame) -> Shard:
+        """Validate the request ids of a frame, and return its shard."""
         if frame.request is None or frame.record_requests:
             check_record_requests(frame)
         else:
@@ -109,14 +107,10 @@ class Frames:
         check_batch_count(len(frame.batches))
         first = frame.batches[0]
         check_name(first.topic, "topic")
-        shard = self._cluster.shard_of_queue(self._usable_topic(first.topic), first.queue)
-        if not await enable_version(self._cluster, shard):
-            raise Refused(Error.UPGRADE_UNFINISHED, "request_id")
-        self._require_same_shard(frame, shard)
-        return shard
+        return self._cluster.shard_of_queue(self._usable_topic(first.topic), first.queue)
 
     async def wait_for_original(self, shard: Shard, principal: str, frame: Frame) -> Shard | None:
-        """Return the shard of `enable_requests` if the frame is a retry. Pass it as `retry_on` without delay."""
+        """Return the shard of `check_requests` if the frame is a retry. Pass it as `retry_on` without delay."""
         is_retry = await self._retries.wait_for_original(shard, principal, frame)
         self._require_same_shard(frame, shard)
         return shard if is_retry else None
@@ -153,8 +147,6 @@ class Frames:
         topic = self._cluster.topic(plain.batches[0].topic)
         if any(batch.topic != topic.name for batch in plain.batches):
             raise Refused(Error.MALFORMED_REQUEST, "the batches of a shipment have several topics")
-        if not enable_in_order(self._cluster, shard, MACHINE_VERSION_13):
-            raise Refused(Error.UPGRADE_UNFINISHED, "shipment")
         home = topic.queue_shards.index(shard.number)
         return Ship(
             plain.identity, plain.producer_group, plain.principal, plain.batches, topic.topic_id, home, shipment
@@ -176,8 +168,6 @@ class Frames:
         if frame.is_cross_shard:
             command = cross_shard_command(self._cluster, shard, frame, command)
         elif frame.record_requests:
-            if len(batches) > 1 and not enable_in_order(self._cluster, shard, MACHINE_VERSION_17):
-                raise Refused(Error.UPGRADE_UNFINISHED, "record_requests for several queues")
             requests = tuple(frame.record_requests)
             command = PrepareEach(identity, frame.producer_group, principal, batches, check_after_ms, requests)
         if retry_on is not shard or (future := _answer_retry(shard, command)) is None:
@@ -261,35 +251,20 @@ class Frames:
                 shard = _same_shard(shard, self._cluster.shard_of_queue(topic, queue))
                 taken.add((topic.name, queue))
             placed.append((topic, describe_batch(batch, queue, queue_count, hashes) if queue_count else None))
-        batches, due_ms = [], 0
+        batches = []
         for batch, (topic, described) in zip(frame.batches, placed, strict=True):
             if described is None:
                 queue = self._choose_queue(topic, identity, shard, taken, may_retry=bool(frame.identity.instance))
                 shard = self._cluster.shard_of_queue(topic, queue)
                 taken.add((topic.name, queue))
-            if batch.delivery_times_ms:
-                due_ms = max(due_ms, *batch.delivery_times_ms)
             plain = described or describe_batch(batch, queue, len(topic.queue_shards))
             batches.append(
                 adapt(topic, plain, batch.records) if topic.earlier_counts or topic.options.priority else plain
             )
         assert shard is not None, "a valid frame has a batch"
-        if due_ms:
-            self._enable_delays(shard, due_ms - shard.clock_ms)
         if identity.deadline_ms == 0:
             identity = Identity(identity.instance, identity.sequence, shard.clock_ms + DEADLINE_MS_DEFAULT)
         return identity, shard, tuple(batches)
-
-    def _enable_delays(self, shard: Shard, ahead_ms: int) -> None:
-        """Enable state machine version 11 on the shard.
-
-        That version indexes delayed messages and allows longer delays.
-        """
-        if ahead_ms > ACCEPTED_AHEAD_MS_MAX:
-            # The shard rejects the frame under any version, and a rejected frame must change nothing.
-            return
-        if not enable_in_order(self._cluster, shard) and ahead_ms > OLD_DELIVERY_AHEAD_MS_MAX:
-            require_support(self._cluster, shard)
 
     def _usable_topic(self, name: str) -> TopicInfo:
         if self._cluster.may_be_behind(name):

@@ -7,10 +7,8 @@ from tallymq.proto.broker_logic.validation import check_name, check_source
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.commands import FenceSource
 from tallymq.txn.model.outcomes import SourceFenced
-from tallymq.txn.model.types import MACHINE_VERSION_13
 
 
 class Sources:
@@ -23,8 +21,7 @@ class Sources:
         self._cluster = cluster
 
     async def enable_shipments(self, principal: Principal) -> None:
-        """Return once every node supports shipments and that is recorded. Raises Refused UPGRADE_UNFINISHED."""
-        await require_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_13)
+        """Do nothing. The last release's clients call this, also through its servers, before they ship."""
 
     async def locate_shipments(self, principal: Principal, topic: str) -> tuple[int, dict[int, int]]:
         """Return a topic's id, and its first queue on each shard.
@@ -32,7 +29,6 @@ class Sources:
         The read is linearizable, so no producer can already have seen a newer route.
         """
         check_name(topic, "topic")
-        await self.enable_shipments(principal)
         await self._cluster.catch_up(self._cluster.metadata)
         found = self._cluster.topic(topic)
         if found.deleting:
@@ -43,7 +39,6 @@ class Sources:
         """Make one shard reject a source's lower fencing tokens, and return the source's last shipment there."""
         check_source(fence.source, fence.token)
         led = self._cluster.shard_of_handle(shard)
-        await require_version(self._cluster, led, MACHINE_VERSION_13)
         result = await self._cluster.ask(led, fence)
         if not isinstance(result, SourceFenced):
             raise Refused(Error.TOPIC_NOT_READY, fence.topic)

@@ -18,13 +18,11 @@ from tallymq.proto.broker_logic.topics import size_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
-from tallymq.service.core.upgrade import is_supported
 from tallymq.txn.maintenance import trimming
 from tallymq.txn.metadata import access
 from tallymq.txn.model.answers import DeadLetterInfo, GroupQueueInfo, GroupRecord, QueueInfo, QueuePlan, TopicInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.keys import queue_id_of
-from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.queries import departures, lookup, resets, retention
 from tallymq.txn.queries.delayed import with_size
 from tallymq.txn.queries.unfinished import Overdue, unfinished
@@ -93,20 +91,11 @@ async def group_pages_of(cluster: Cluster, shard: Shard) -> AsyncIterator[list[G
 
 async def positions_of(cluster: Cluster, shard: Shard, group: str) -> AsyncIterator[tuple[QueueInfo, GroupQueueInfo]]:
     """Yield the queues of any shard on which a group has a position, with that position. Raises Refused."""
-    if shard.is_leader or cluster.is_fully_replicated or is_supported(cluster, cluster.metadata, MACHINE_VERSION_12):
-        start: bytes | None = b""
-        while start is not None:
-            positions, start = await cluster.query_time_sliced(group_positions, shard, group, start)
-            for each in positions:
-                yield each
-        return
-    # The shard's leader may run a release without that query.
-    after = "", 0
-    while page := await cluster.query_time_sliced(group_queues, shard, group, *after):
-        after = page[-1][0].topic, page[-1][0].queue
-        for info, position in page:
-            if position is not None:
-                yield info, position
+    start: bytes | None = b""
+    while start is not None:
+        positions, start = await cluster.query_time_sliced(group_positions, shard, group, start)
+        for each in positions:
+            yield each
 
 
 def shards_of(cluster: Cluster, topic: TopicInfo) -> list[Shard]:

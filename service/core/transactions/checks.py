@@ -24,9 +24,8 @@ from tallymq.service.core.transactions.producers import AnySession, CheckQueue, 
 from tallymq.service.core.transactions.session_failover import SessionFailover
 from tallymq.service.core.transactions.sessions import Session, Sessions, check_options
 from tallymq.service.core.transactions.shard_checks import ShardChecks
-from tallymq.service.core.upgrade import enable_in_order
 from tallymq.service.observability.metrics import Metrics
-from tallymq.txn.model.commands import ANY_PRINCIPAL, Decide, Decision
+from tallymq.txn.model.commands import Decide, Decision
 from tallymq.txn.model.outcomes import Decided
 
 log = structlog.get_logger("tallymq.service.core.transactions.checks")
@@ -142,8 +141,6 @@ class Checks:
         decision = Decision(asked.index, asked.batch, asked.instance, asked.sequence, commit, roll_back)
         command = Decide(*session.check_queue, f"check {describe(session)}", (decision,))
         try:
-            if command.principal == ANY_PRINCIPAL:
-                enable_in_order(self._cluster, self._cluster.shards[asked.shard])
             result = await self._cluster.require(self._cluster.shards[asked.shard], command)
         except Refused as refused:
             # Debug level: a shard may reject every answer for days, and its scheduler already logs why.

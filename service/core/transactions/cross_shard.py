@@ -25,9 +25,8 @@ from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions import resolution_codec
 from tallymq.txn.messages.check_backoff import INQUIRY_WAIT_MS_MAX, back_off_ms
 from tallymq.txn.model.answers import HalfInfo
-from tallymq.txn.model.commands import CheckSent, Confirm, Inquire, RaiseVersion, RecordChecks, Resolution, Resolve
+from tallymq.txn.model.commands import CheckSent, Confirm, Inquire, RecordChecks, Resolution, Resolve
 from tallymq.txn.model.outcomes import Resolved
-from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED
 from tallymq.txn.queries import cross_shard
 
 PARTS_MAX = 256
@@ -39,8 +38,6 @@ PAUSE_MS_MIN, PAUSE_MS_MAX = 100, 30_000
 """The bounds of the pause after a failed RPC. The minimum is shorter than an election, so a lost RPC is hardly noticed.
 At the maximum, an unavailable shard costs two RPCs a minute, and a shard that recovers is reached within half a minute.
 """
-VERSION_POLL_MS = 1_000
-"""Interval for checking whether all members have reported the required version, at startup and during upgrades."""
 FOLLOWER_SCAN_MS = 1_000
 """Minimum interval between scans of a shard that another node leads."""
 
@@ -114,8 +111,6 @@ class Resolver:
             await self.alarm.serve()
 
     async def _work(self) -> None:
-        if self._shard.is_leader:
-            await self._record_version()
         # Followers scan too. A scan makes the store remember which keys are deleted, so a new leader does not have to
         # step over the tombstones of all earlier deliveries.
         to_resolve, to_inquire = (
@@ -137,15 +132,6 @@ class Resolver:
             else:
                 self.alarm.set_due(waiting.next_ms)
         self._retries = {name: state for name, state in self._retries.items() if state.in_flight or name in wanted}
-
-    async def _record_version(self) -> None:
-        """Record that all members support cross-shard transactions, so that a node that is down cannot block them."""
-        if cross_shard.recorded_version(self._shard.view) >= STATE_MACHINE_VERSION_RECORDED:
-            return
-        if self._cluster.members_support(self._shard, STATE_MACHINE_VERSION_RECORDED):
-            await self._cluster.require(self._shard, RaiseVersion(STATE_MACHINE_VERSION_RECORDED))
-        else:
-            self.alarm.set_due(self._shard.clock_ms + VERSION_POLL_MS)
 
     def _begin(self, direction: _Direction, number: int, work: Callable[[int], Awaitable[bool]]) -> None:
         state = self._retries.setdefault((direction, number), _RetryState())

@@ -33,7 +33,6 @@ from tallymq.txn.messages.check_backoff import back_off_ms, unknown_wait_ms
 from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.commands import ANY_PRINCIPAL, CheckSent, RecordChecks
-from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
 AT_ONCE = 256
@@ -242,11 +241,7 @@ class ShardChecks:
 
     async def _record(self, checks: list[CheckSent]) -> None:
         if checks:
-            command = RecordChecks(tuple(checks))
-            if not self._cluster.members_support(self._shard, machine_version([command])):
-                # During a rolling upgrade an older replica would halt at the new fields, so they are left out.
-                command = RecordChecks(tuple([CheckSent(c.index, c.batch, c.next_check_ms, c.counted) for c in checks]))
-            await self._cluster.require(self._shard, command)
+            await self._cluster.require(self._shard, RecordChecks(tuple(checks)))
 
     async def _serve_queue(self, check_queue: CheckQueue) -> None:
         """Serve a queue. If its checks cannot be recorded, retry after a pause."""

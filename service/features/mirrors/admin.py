@@ -17,7 +17,6 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.features.mirrors.model import Login, Progress, SourceTopic
 from tallymq.service.features.mirrors.runner import MirrorRunner
 from tallymq.service.features.mirrors.validation import checked_mirror
@@ -25,7 +24,7 @@ from tallymq.txn.metadata.mirror import conflict, mirrors
 from tallymq.txn.model.commands import DeleteMirror, PutMirror
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Mirror
-from tallymq.txn.model.types import MACHINE_VERSION_12, TopicOptions
+from tallymq.txn.model.types import TopicOptions
 
 STREAMS_MAX = 1_024
 """The limit on a new mirror's streams. Each holds a long poll at the source."""
@@ -58,9 +57,7 @@ class MirrorAdmin:
         sources = await self._describe(mirror, login)
         mirror = replace(mirror, source=sources[mirror.topics[0]].site, sealed_secrets=sealed)
         self._check_sources(mirror, sources)
-        await require_version(cluster, cluster.metadata)
-        has_owner = await enable_version(cluster, cluster.metadata, MACHINE_VERSION_12) and principal != SYSTEM
-        mirror = replace(mirror, owner=principal.name if has_owner else "", is_orphaned=False)
+        mirror = replace(mirror, owner="" if principal == SYSTEM else principal.name, is_orphaned=False)
         for name, source in sources.items():
             if cluster.find_topic(name) is None:
                 await self._create_topic(principal, name, source)

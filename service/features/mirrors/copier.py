@@ -28,7 +28,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.positions import join_shard
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.overload.admission import Admission
-from tallymq.service.core.upgrade import is_supported, require_version
+from tallymq.service.core.upgrade import is_supported
 from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, CopyFilter, GroupFilter, Link, Page, Progress, Read
 from tallymq.service.features.mirrors.source import find_stream
 from tallymq.txn.messages.copies import position_of
@@ -146,7 +146,6 @@ class Copier:
         batches = await self._describe(encoded)
         if [each.crc32c for each in batches] != [each.crc32c for each in page.batches]:
             raise Refused(Error.MIRROR_SOURCE_FAILED, "a batch was damaged in transit")
-        await require_version(self._cluster, self._shard)
         stream = topic.name, topic.topic_id, self._queue, self._mirror.source
         copies = tuple(each.copy for each in page.batches)
         command = StoreCopies(*stream, version, page.checkpoints, page.missed, batches, copies)

@@ -10,13 +10,11 @@ from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_name, check_r
 from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.features.mqtt.store import MqttStore
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.commands import DeleteMqttSession, RetainMqttMessage
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.keys import end_of
-from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.mqtt import layout, retained, sessions
 
 LIMIT_DEFAULT = 100
@@ -74,7 +72,6 @@ class MqttAdmin:
         session = (await self._read()).get(layout.SESSIONS + session_id, layout.Session)
         if session is None or subject not in ("", session.tenant):
             return False
-        await require_version(self._cluster, metadata, MACHINE_VERSION_12)
         await self._cluster.require(metadata, DeleteMqttSession(session_id))
         self._store.evicted(session.server)
         return True
@@ -101,8 +98,6 @@ class MqttAdmin:
         check_text(name, 1, KEY_BYTES_MAX, "name")
         if retained.find(await self._read(), self._cluster.topic(topic).topic_id, name) is None:
             return False
-        # From that version on, a paused topic accepts it too.
-        await enable_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_12)
         await self._cluster.require(self._cluster.metadata, RetainMqttMessage(topic, name, b"", 0))
         return True
 

@@ -63,10 +63,7 @@ class Catalog:
         return found
 
     async def _look_up_levels(self, principal: Principal, _callers: list[None]) -> frozenset[str]:
-        with ignoring(Error.UPGRADE_UNFINISHED):
-            return frozenset(await on_store(self._core, MqttStore.find_levels, principal))
-        # A leader of an older release names only the topics that the caller may use.
-        return frozenset()
+        return frozenset(await on_store(self._core, MqttStore.find_levels, principal))
 
     async def _topics(self, question: _Question) -> Topics:
         # Only answers are shared between hosts, so that the audit log has the address of each denied client.

@@ -18,7 +18,7 @@ import structlog
 
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.errors import Error, Refused, ignoring
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.tasks import Tasks, wait_up_to
@@ -184,8 +184,4 @@ class Hub:
         session.access.update((await self._grants.submit(principal, None))[0])
 
     async def _find_grants(self, principal: Principal, _callers: list[None]) -> Grants:
-        with ignoring(Error.UPGRADE_UNFINISHED):
-            return await on_store(self.core, MqttStore.find_grants, principal)
-        # While the leader is of an older release, there are no such grants.
-        await on_store(self.core, MqttStore.check_client, principal)
-        return Grants([], 0)
+        return await on_store(self.core, MqttStore.find_grants, principal)

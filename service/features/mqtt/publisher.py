@@ -88,7 +88,7 @@ class Publisher:
         command = RetainMqttMessage(topic, message.name, encoded, 1_000 * (message.expiry_s or 0))
         await self._throttled(partial(self._reserve_and_send, principal, command, token, send))
         try:
-            await self._throttled(partial(self._confirm, principal, command, token))
+            await self._throttled(partial(on_store, self._core, MqttStore.confirm_retained, principal, command, token))
         except Refused as refused:
             # The topic has the message, so the client must not be told that nothing happened.
             raise Refused(Error.OUTCOME_UNKNOWN, f"the message was not retained: {refused.name}") from refused
@@ -96,16 +96,9 @@ class Publisher:
     async def _reserve_and_send(
         self, principal: Principal, command: RetainMqttMessage, token: int, send: _Call
     ) -> None:
-        topic, size, is_full = command.topic, len(command.message), False
-        try:
-            is_full = await on_store(
-                self._core, MqttStore.reserve_retained, principal, topic, command.name, size, token
-            )
-        except Refused as refused:
-            if refused.name != Error.UPGRADE_UNFINISHED:
-                raise
-            # A leader of the second release has no reservations, so the retained copy must come first.
-            await on_store(self._core, MqttStore.retain, principal, command)
+        topic = command.topic
+        size = len(command.message)
+        is_full = await on_store(self._core, MqttStore.reserve_retained, principal, topic, command.name, size, token)
         try:
             # A deletion always passes. Beyond the quota, it goes without its empty message.
             if size or not is_full:
@@ -114,14 +107,6 @@ class Publisher:
             with suppress(Refused):
                 await on_store(self._core, MqttStore.cancel_retained, principal, topic, token)
             raise
-
-    async def _confirm(self, principal: Principal, command: RetainMqttMessage, token: int) -> None:
-        try:
-            await on_store(self._core, MqttStore.confirm_retained, principal, command, token)
-        except Refused as refused:
-            if refused.name != Error.UPGRADE_UNFINISHED:
-                raise
-            await on_store(self._core, MqttStore.retain, principal, command)
 
     async def _send(self, target: tuple[Principal, str], calls: list[Sequence[Publication]]) -> None:
         principal, topic = target

@@ -22,7 +22,6 @@ from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.features.mqtt.reservations import Reservations
 from tallymq.txn.consumption.group_options import options_of
 from tallymq.txn.metadata.tenant import tenant_subject
@@ -39,7 +38,7 @@ from tallymq.txn.model.commands import (
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import MqttSessionOpened, Rejection, Result
 from tallymq.txn.model.state import Mark
-from tallymq.txn.model.types import MACHINE_VERSION_12, GroupOptions
+from tallymq.txn.model.types import GroupOptions
 from tallymq.txn.mqtt import layout, retained, sessions
 from tallymq.txn.queries import lookup
 
@@ -198,8 +197,7 @@ class MqttStore:
         session = session_id(principal.name, user_id, client_id)
         tenant = tenant_subject(principal.name)
         command = OpenMqttSession(session, tenant, server, connection, clean_start, expiry_ms, stored, delay_ms)
-        if await enable_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_12):
-            command = replace(command, principal=principal.name, client_id=client_id)
+        command = replace(command, principal=principal.name, client_id=client_id)
         opened = await self._propose(command)
         assert isinstance(opened, MqttSessionOpened), "the result type of OpenMqttSession"
         self.seen_s[server] = monotonic()
@@ -256,7 +254,6 @@ class MqttStore:
     async def reserve_retained(self, principal: Principal, topic: str, name: str, size: int, token: int) -> bool:
         """Before a publish: raise Refused if it could not be retained. Return whether the storage quota is used up."""
         _check_retained(topic, name, size)
-        await require_version(self._cluster, self._cluster.metadata)
         self._cluster.require_leader(self._cluster.metadata)
         self._reservations.end(topic, token)
         draft, reserved = reading(self._cluster.metadata.view), self._reservations.reserved_bytes[topic]
@@ -303,7 +300,6 @@ class MqttStore:
         return reading(self._cluster.metadata.view)
 
     async def _propose(self, command: Command) -> Result:
-        await require_version(self._cluster, self._cluster.metadata)
         try:
             return await self._cluster.require(self._cluster.metadata, command)
         finally:

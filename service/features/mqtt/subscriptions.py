@@ -203,9 +203,7 @@ class Subscriptions:
         return topics
 
     async def _check_space(self) -> None:
-        # A leader of the second release does not count sessions.
-        with ignoring(Error.UPGRADE_UNFINISHED):
-            await on_store(self._services.core, MqttStore.check_space, self.principal)
+        await on_store(self._services.core, MqttStore.check_space, self.principal)
 
     async def _bound(self, subscription: Subscription) -> Subscription:
         """Return a subscription with a start on each topic that it now covers."""

@@ -22,7 +22,6 @@ from tallymq.service.core.errors import Error, Refused, from_outcome, ignoring
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.read_marks import QueueId
-from tallymq.service.core.upgrade import require_version
 from tallymq.service.features.remoting.early_retries import EarlyRetries
 from tallymq.service.features.remoting.model import (
     CLIENT_ID_LENGTH_MAX,
@@ -39,7 +38,6 @@ from tallymq.txn.consumption.offsets import awaits_reset, excludes_offsets, is_l
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.commands import CommitOffset, LockQueue, SendBack
 from tallymq.txn.model.outcomes import LeasedSpan, Rejection
-from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.queries import lookup, offsets
 from tallymq.txn.queries.offsets import Standing
 
@@ -227,7 +225,6 @@ class Queues:
         if not offsets.excludes_leases(led.view, *at, led.clock_ms) and self._is_subscribed(*at[:2]):
             # An open subscription could not be told why it gets nothing more.
             raise Refused(Error.CONSUMER_KIND_CONFLICT, f"another client of group {command.group} is subscribed")
-        await require_version(self._cluster, led, MACHINE_VERSION_12)
         await ensure_on_shard(self._cluster, led, command.group)
         result = await self._cluster.ask(led, command)
         if result is Rejection.CONSUMER_KIND_CONFLICT:

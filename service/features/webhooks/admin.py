@@ -12,7 +12,6 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.operations.model import Permission
-from tallymq.service.core.upgrade import require_version
 from tallymq.service.features.webhooks.assignment import Assigner, Status
 from tallymq.service.features.webhooks.values import origin_of, stored_secret, target_of
 from tallymq.txn.metadata import webhook as stored
@@ -91,7 +90,6 @@ class WebhookAdmin:
         if isinstance(outcome := stored.create(reading(metadata.view), CreateWebhook(webhook)), Rejection):
             raise from_outcome(outcome, name)
         if not dry_run:
-            await require_version(self._cluster, metadata)
             await self._cluster.require(metadata, CreateWebhook(webhook))
         return self._described(principal, webhook, Status())
 

@@ -19,12 +19,10 @@ from tallymq.service.config.allow_list import AllowList
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets
-from tallymq.service.core.upgrade import enable_version
 from tallymq.service.features.webhooks.values import signing_key, target_of
 from tallymq.txn.metadata import webhook as stored
 from tallymq.txn.model.commands import DisableWebhook
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.model.webhook import Webhook
 from tallymq.txn.queries.epoch import epoch_of
 
@@ -124,8 +122,7 @@ class Assigner:
             known = stored.find(reading(metadata.view), identifier) if status.state == DISABLED else None
             if known and known.revision == status.revision and not known.disabled_ms:
                 with suppress(Refused):
-                    if await enable_version(cluster, metadata, MACHINE_VERSION_12):
-                        await cluster.require(metadata, DisableWebhook(identifier, status.revision))
+                    await cluster.require(metadata, DisableWebhook(identifier, status.revision))
 
     async def allows(self, url: str) -> bool:
         """Return whether the allow-list of any server admits a URL."""

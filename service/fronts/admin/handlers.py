@@ -85,7 +85,7 @@ class Admin(AccessHandlers):
         )
         reply = pb.CreateTopicReply(topic=topic_message(topic))
         if request.beside:
-            # Compared here, because an older leader ignores the argument. The topic exists, so the call must not fail.
+            # The topic exists by now, so the call must not fail.
             with suppress(Refused):
                 other = await self._call(TopicAdmin.get_topic, principal, request.beside)
                 reply.is_beside = is_beside(topic.queue_shards, other.topic.queue_shards)
@@ -105,7 +105,7 @@ class Admin(AccessHandlers):
         topics = await self._call(TopicAdmin.list_topics, principal, request.after, request.limit)
         sizes: dict[str, int] = {}
         if request.with_sizes:
-            # A leader of an earlier version lists topics, but cannot measure them.
+            # The list is of use without sizes too, which need more than the metadata shard.
             with suppress(Refused):
                 sizes = await self._call(TopicAdmin.measure_topics, principal, [topic.name for topic in topics])
         return pb.ListTopicsReply(topics=[topic_message(topic, size_bytes=sizes.get(topic.name)) for topic in topics])
@@ -138,7 +138,7 @@ class Admin(AccessHandlers):
         settings = settings_of(request.settings) if request.HasField("settings") else None
         update = await self._call(GroupAdmin.put_group, principal, request.name, settings, request.topic)
         replaced = settings_message(update.replaced) if update.replaced else None
-        return pb.PutGroupReply(group=group_message(update.group), group_wide=update.group_wide, replaced=replaced)
+        return pb.PutGroupReply(group=group_message(update.group), replaced=replaced)
 
     async def update_group(self, request: pb.UpdateGroupRequest, principal: Principal) -> pb.UpdateGroupReply:
         settings = settings_of(request.settings) if request.settings.ListFields() else None

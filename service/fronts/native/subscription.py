@@ -64,9 +64,9 @@ class SubscribeStream:
         check_heartbeat(request.start.heartbeat_ms)
         self._joins_deliveries = request.start.accepts_more_deliveries
         options = options_of(request.start, request.start.delivery_records_max)
-        # Only the SDK of the first release leaves `accepts_more_deliveries` unset, so the flag identifies that SDK.
         options = replace(
             options,
+            # Every library sets this flag, except one that is too old to know of added queues.
             drops_unknown_queues=not request.start.accepts_more_deliveries,
             accepts_open_leases=request.start.accepts_open_leases,
         )

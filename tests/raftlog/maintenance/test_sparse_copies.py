@@ -17,7 +17,7 @@ from tallymq.raftlog.wal.sparse import SPARSE_START, make_sparse, read_span, rea
 from tallymq.service.features.backups.pages import PageReader
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.types import MACHINE_VERSION_14, MACHINE_VERSION_15
+from tallymq.txn.model.types import PURGES_VERSION, TIME_STEPS_VERSION
 from tallymq.txn.queries import lookup, references
 from tests.raftlog.snapshot.pair import NOW_MS, SHARD, TOPIC, CrashError, Pair2, batch_of, check_equal, is_done
 from tests.support.raftlog.reclaiming import (
@@ -43,7 +43,7 @@ def pair():
     return Pair2()
 
 
-@pytest.mark.parametrize(("version", "is_freed"), [(MACHINE_VERSION_14, False), (MACHINE_VERSION_15, True)])
+@pytest.mark.parametrize(("version", "is_freed"), [(TIME_STEPS_VERSION, False), (PURGES_VERSION, True)])
 def test_a_live_batch_does_not_keep_the_dead_batches_of_its_entry_after_the_upgrade(pair, version, is_freed):
     orders = flood(pair.a, 30, version)
     trim_junk(pair.a)

@@ -1,6 +1,5 @@
 """Idle shards share heartbeat frames, and Raft reacts to failures as it does with separate heartbeats."""
 
-from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -9,7 +8,6 @@ from tallymq.proto.raft_pb2 import Heartbeats
 from tallymq.raftlog.node.heartbeats import MergedHeartbeats
 from tallymq.raftlog.raft.consensus import ReadKind, Space
 from tallymq.raftlog.transport.codec import DecodeError
-from tallymq.raftlog.transport.links import Links
 from tests.raftlog.raft.checks import SHARD
 from tests.raftlog.raft.world import SETTINGS, World
 from tests.support.raftlog.hosts import a_cluster
@@ -139,30 +137,20 @@ def test_a_malformed_frame_is_rejected_without_a_reply(payload):
 
 
 @pytest.mark.long
-async def test_nodes_merge_heartbeats_except_for_a_version_without_support(tmp_path, monkeypatch):
-    frames, received, real_greeting = [], MergedHeartbeats.received, Links.greeting
+async def test_nodes_merge_heartbeats(tmp_path, monkeypatch):
+    frames, received = [], MergedHeartbeats.received
 
     def record(merged, node, payload):
-        frames.append((merged, Heartbeats.FromString(payload)))
+        frames.append(Heartbeats.FromString(payload))
         received(merged, node, payload)
 
-    def greeting(links, peer):
-        hello = real_greeting(links, peer)
-        return replace(hello, takes_heartbeats=False) if hello and "n3" in (links.identity.node, peer) else hello
-
-    # Patch before the nodes start, or a merged heartbeat may already be on its way to n3.
-    monkeypatch.setattr(Links, "greeting", greeting)
     monkeypatch.setattr(MergedHeartbeats, "received", record)
     async with a_cluster(tmp_path) as cluster:
-        old = cluster.hosts["n3"]
 
         def several_were_accepted():
-            for shard in old.shards.values():
+            for shard in cluster.hosts["n3"].shards.values():
                 if shard.is_leader and not shard._consensus.is_transferring:
                     shard.transfer()
-            return any(frame.is_reply and len(frame.shards) - len(frame.declined) > 1 for _, frame in frames)
+            return any(frame.is_reply and len(frame.shards) - len(frame.declined) > 1 for frame in frames)
 
         await until(several_were_accepted, "a reply for several shards")
-        assert not any(merged is old._heartbeats for merged, _ in frames)
-        await cluster.fill(1, range(3), 100)
-        await until(lambda: old.shards[1].applied_index > 2, "the older node to follow")

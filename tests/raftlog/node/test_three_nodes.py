@@ -1,7 +1,6 @@
 """Three nodes on loopback with mutual TLS elect a leader, replicate, survive the loss of one, and converge."""
 
 import asyncio
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -40,7 +39,7 @@ async def test_three_nodes_elect_replicate_and_are_equal(tmp_path: Path) -> None
 async def test_peer_messages_arrive_in_order_and_disconnects_are_reported(tmp_path: Path) -> None:
     async with a_cluster(tmp_path, NAMES[:2]) as cluster:
         one, two = (cluster.hosts[name] for name in NAMES[:2])
-        await until(lambda: one.service_peers() and two.service_peers(), "the nodes to know each other")
+        await until(lambda: one.connected_peers() and two.connected_peers(), "the nodes to know each other")
         assert (one._listener.peers, two._listener.peers) == ([NAMES[1]], [NAMES[0]])
         assert all(one.send_to_service(NAMES[1], text) for text in (b"first", b"second" * 100_000, b"third"))
         assert not one.send_to_service("nobody", b"x")
@@ -48,16 +47,6 @@ async def test_peer_messages_arrive_in_order_and_disconnects_are_reported(tmp_pa
         assert two._listener.told == [(NAMES[0], b"first"), (NAMES[0], b"second" * 100_000), (NAMES[0], b"third")]
         await cluster.hosts.pop(NAMES[1]).stop()
         await until(lambda: not one._listener.peers, "the other node to be gone")
-        assert not one.send_to_service(NAMES[1], b"x")
-
-
-async def test_no_service_message_is_sent_to_a_version_without_support(tmp_path: Path) -> None:
-    async with a_cluster(tmp_path, NAMES[:2]) as cluster:
-        one = cluster.hosts[NAMES[0]]
-        await until(one.service_peers, "the nodes to know each other")
-        connection = one._links._connections[NAMES[1]]
-        connection.greeting = replace(connection.greeting, takes_service=False)
-        assert one.service_peers() == frozenset()
         assert not one.send_to_service(NAMES[1], b"x")
 
 

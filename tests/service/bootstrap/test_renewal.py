@@ -57,9 +57,6 @@ async def test_a_certificate_that_cannot_be_renewed_is_left_alone(tmp_path, auth
     key = {} if reason == "no connected node" else {"peer_ca_key": str(authority.key_path)}
     async with running(tmp_path, instant=True, **key, **as_peer(files), **as_server(public)) as node:
         node.node.renewal.stop()
-        # A signer of the released version, which would not answer.
-        node.host.connected, node.host.admitting, node.host.rules = frozenset({"node-2"}), {"node-2"}, {"node-2": 10}
-        node.node.parts.rpc.connected("node-2")
         with capture_logs() as logs:
             await node.node.renewal.renew_due()
             await node.node.renewal.renew_due()

@@ -20,7 +20,7 @@ from tallymq.service.controllers import dead_letters
 from tallymq.service.core.admin.groups import handlers as admin_groups
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.answers import GroupPosition
-from tallymq.txn.model.commands import CompactDeadLetters, DiscardDeadLetters, DropDeadLetters, Publish, TrimQueue
+from tallymq.txn.model.commands import CompactDeadLetters, Publish, TrimQueue
 from tallymq.txn.model.types import Batch, Identity
 from tallymq.txn.queries import lookup
 from tests.support.service.bootstrapped import MEMBERS
@@ -393,33 +393,6 @@ async def test_only_the_shard_leader_deletes_dead_letters(instant: Running) -> N
     await look(instant)
     instant.host.lead(topic.queue_shards[0], "node-1")
     assert await counted(instant) == {0: 1}
-
-
-async def test_none_is_deleted_until_all_members_support_it(tmp_path: Path) -> None:
-    """A node of the previous version stops at such an entry in its log."""
-    async with running(tmp_path, instant=True, members=MEMBERS, dead_letters_kept_ms="14d") as node:
-        node.host.connected |= {"node-2", "node-3"}
-        node.host.rules["node-2"] = 9
-        await node.create_topic(TOPIC, QUEUES)
-        await give_up(node, 0, 2)
-        assert await refused(node, 0) == ("UPGRADE_UNFINISHED", "true")
-        later(node, 15 * DAY_MS)
-        await look(node)
-        assert not any(
-            isinstance(each, DropDeadLetters | DiscardDeadLetters)
-            for shard in node.host.shards.values()
-            for each in shard.commands
-        )
-        node.host.rules["node-2"] = 10
-        assert await delete(node, 0) == (2, 0, False)
-        assert await delete(node, 1) == (0, 0, False)
-        await give_up(node, 0)
-        node.host.rules["node-2"] = 9
-        assert await refused(node, 0) == ("UPGRADE_UNFINISHED", "true"), "it went back, which its store allows"
-        node.host.rules["node-2"] = 11
-        later(node, 15 * DAY_MS)
-        await look(node)
-        assert await counted(node) == {}
 
 
 async def test_dead_letters_expire_on_a_shard_that_was_added_while_the_node_ran(tmp_path, monkeypatch) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
@@ -10,7 +9,6 @@ import pytest
 from tallymq.proto import admin_pb2
 from tallymq.service.config.addresses import reached_at
 from tallymq.service.config.loading import load
-from tallymq.service.controllers import registry as registry_module
 from tallymq.txn.model import commands
 from tallymq.txn.queries import lookup
 from tests.support.service.bootstrapped import MEMBERS, until, view
@@ -23,37 +21,6 @@ async def test_bootstrap_members_are_registered_with_their_addresses(leader: Run
         (f"node-{number}", f"127.0.0.1:7{number}70", f"127.0.0.1:7{number}71") for number in (1, 2, 3)
     ]
     await until(lambda: {peer.node for peer in leader.host.peers} == {"node-1", "node-2", "node-3"})
-
-
-async def test_bootstrap_members_are_registered_once_all_nodes_support_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """During a rolling upgrade, an unknown entry would stop a node of the earlier version."""
-    async with running(tmp_path, instant=True, members=MEMBERS) as node:
-        host = node.host
-        host.rules = {"node-2": 0, "node-3": 2}
-        host.connected |= {"node-2", "node-3"}
-        registry = node.node.parts.nodes.registry
-
-        async def looks() -> None:
-            await asyncio.wait_for(registry._register(), SECONDS)
-            assert lookup.nodes(view(node)) == []
-
-        await looks()
-        host.rules = {"node-3": 2}
-        await looks()
-        assert registry._blockers(3) == ["node-3"]
-        host.connected -= {"node-3"}
-        # The node is down, for an upgrade or for good.
-        await looks()
-        host.connected |= {"node-3"}
-        host.rules = {}
-        await until(lambda: len(lookup.nodes(view(node))) == 3)
-    async with running(tmp_path / "dead", instant=True, members=MEMBERS) as node:
-        node.host.connected |= {"node-2"}
-        assert node.node.parts.nodes.registry._blockers(3) == ["node-3"]
-        monkeypatch.setattr(registry_module, "ABSENT_S_MAX", 0.0)
-        await until(lambda: len(lookup.nodes(view(node))) == 3)
 
 
 async def test_an_advertised_address_is_registered(leader: Running) -> None:

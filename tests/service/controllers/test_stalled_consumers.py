@@ -4,12 +4,9 @@ import pytest
 
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
-from tallymq.proto.refusals import Error
 from tallymq.service.controllers import stalled_consumers
 from tallymq.service.core.access.authorizer import Action, Authorizer
 from tallymq.service.core.admin.groups.rate_limits import RateLimits
-from tallymq.service.core.consume.leases import Leases
-from tallymq.service.core.errors import Refused
 from tallymq.service.observability.traffic import PAIRS_MAX, PairCounter
 from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.model.types import GroupOptions
@@ -76,16 +73,6 @@ async def test_a_group_stalls_only_from_when_its_consumers_are_back(instant, run
     with monkeypatch.context() as patch:
         patch.setattr(stalled_consumers, "ABSENT_MS_MIN", -1)
         assert await stalled(instant) == []
-    assert await stalled(instant) == []
-
-
-async def test_no_group_is_stalled_while_an_older_node_may_get_its_acknowledgements(
-    instant, running_message, monkeypatch
-):
-    async def outdated(*_, **_options):
-        raise Refused(Error.UPGRADE_UNFINISHED)
-
-    monkeypatch.setattr(instant.node.parts.monitors.stalled_consumers._router, "call_node", outdated)
     assert await stalled(instant) == []
 
 
@@ -163,24 +150,6 @@ async def test_a_group_that_stalls_on_two_topics_has_one_entry_and_one_series(in
 
     assert (found.topic, found.other_topics) == ("transfers", ["clicks"])
     assert b'tallymq_group_stalled_seconds{group="bank"} 120.0' in instant.node.parts.core.metrics.page()
-
-
-async def test_with_a_node_of_0_8_a_group_is_judged_as_a_whole(instant, clock, running_message, monkeypatch):
-    router = instant.node.parts.monitors.stalled_consumers._router
-    at = router.at
-
-    def older(node, timeout_s):
-        async def call(handler, *arguments):
-            if handler is Leases.topic_activity:
-                raise Refused(Error.UPGRADE_UNFINISHED)
-            return await at(node, timeout_s)(handler, *arguments)
-
-        return call
-
-    monkeypatch.setattr(router, "at", older)
-    assert len(await stalled(instant)) == 1
-    await work_on(instant, "clicks")
-    assert await stalled(instant) == []
 
 
 async def test_a_topic_that_the_groups_consumers_no_longer_read_is_unread_and_not_stalled(instant, clock, monkeypatch):

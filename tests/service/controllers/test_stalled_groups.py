@@ -2,8 +2,6 @@
 
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
-from tallymq.proto.refusals import Error
-from tallymq.service.core.errors import Refused
 from tallymq.txn.queries import lookup
 from tests.support.service.checks import Clock, Producer, prepare
 from tests.support.service.running import batch, bodies
@@ -63,22 +61,6 @@ async def test_a_lagging_group_is_idle_once_its_consumers_have_been_gone_for_a_w
     assert b'tallymq_group_without_consumers_seconds{group="bank"} 400.0' in instant.node.parts.core.metrics.page()
     with presence.present("bank", "transfers"):
         assert not (await report(instant)).idle_consumers
-
-
-async def test_no_group_is_idle_while_a_node_of_the_first_release_may_have_its_consumers(instant, monkeypatch):
-    async def outdated(*_, **_options):
-        raise Refused(Error.UPGRADE_UNFINISHED)
-
-    clock = Clock(instant)
-    await instant.create_topic(queue_count=1)
-    await instant.messaging.Publish(messaging.PublishRequest(batches=[batch("transfers", bodies("a", "b"), 0, 1)]))
-    await instant.messaging.Fetch(
-        messaging.FetchRequest(consumer_group="bank", topic="transfers", consumer=1, records_max=1)
-    )
-    monkeypatch.setattr(instant.node.parts.monitors.stalled_groups._router, "call_node", outdated)
-    clock.put(500_000)
-    found = await report(instant)
-    assert ([each.group for each in found.group_lags], [*found.idle_consumers]) == (["bank"], [])
 
 
 async def test_a_group_that_was_created_for_a_topic_is_idle_and_others_are_unprotected(instant):

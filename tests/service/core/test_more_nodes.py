@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import grpc
 import pytest
 from msgspec.structs import replace
 
@@ -19,10 +18,10 @@ from tallymq.service.core.admin.cluster.topology import places_of
 from tallymq.txn.model import commands
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, NodeStage, OperationStage
 from tallymq.txn.model.versions import machine_version
-from tallymq.txn.queries import cross_shard, lookup
+from tallymq.txn.queries import lookup
 from tests.service.bad_admin_requests import join_request, signing_request
 from tests.support.service.bootstrapped import begin, connect, stage_of, until, view
-from tests.support.service.running import SECONDS, Running, error_info, running
+from tests.support.service.running import SECONDS, Running, running
 
 NAMES = tuple(f"node-{number}" for number in range(1, 8))
 MEMBERS = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70" for name in NAMES)
@@ -112,43 +111,8 @@ async def bootstrapped(folder: Path, count: int, copies: int = 3) -> AsyncIterat
     members = ",".join(MEMBERS.split(",")[:count])
     async with running(folder, instant=True, members=members, copies=str(copies), shards="1") as node:
         node.host.connected |= set(NAMES[1:count])
-        node.node.parts.shards.resolvers.began_to_lead(0)
-        await until(lambda: cross_shard.recorded_version(view(node)) >= 8)
         await until(lambda: len(lookup.nodes(view(node))) == count)
         yield node
-
-
-@pytest.mark.sample(1, rest="long")
-@pytest.mark.parametrize("copies", [3, 5])
-async def test_up_to_five_nodes_write_only_what_the_previous_version_knows(tmp_path: Path, copies: int) -> None:
-    """A node of that version can therefore stay a member."""
-    async with bootstrapped(tmp_path, 4, copies) as node:
-        node.host.rules["node-2"] = 8
-        await node.admin.AddNode(admin_pb2.AddNodeRequest(node="node-5"), timeout=SECONDS)
-        written = node.host.shards[0].commands
-        assert {type(each) for each in written} >= {commands.PutNode, commands.BeginAdd, commands.RaiseVersion}
-        assert machine_version(written) == 8
-
-
-async def test_a_sixth_node_is_admitted_once_all_members_support_it(tmp_path: Path) -> None:
-    async with bootstrapped(tmp_path, 5) as node:
-        node.host.rules["node-2"] = 8
-        before = node.state()
-        for dry_run in (True, False):
-            with pytest.raises(grpc.aio.AioRpcError) as refused:
-                await node.admin.AddNode(admin_pb2.AddNodeRequest(node="node-6", dry_run=dry_run), timeout=SECONDS)
-            assert error_info(refused.value).reason == "UPGRADE_UNFINISHED"
-            assert "node-2" in (refused.value.details() or "")
-        assert node.state() == before
-        node.host.rules["node-2"] = 9
-        begun = await node.admin.AddNode(admin_pb2.AddNodeRequest(node="node-6"), timeout=SECONDS)
-        assert machine_version(node.host.shards[0].commands[-1:]) == 9
-        # Once that is stored, a node that is down blocks nothing, whichever node leads.
-        number = begun.operation.operation
-        await node.admin.CancelOperation(admin_pb2.CancelOperationRequest(operation=number), timeout=SECONDS)
-        node.host.connected -= {"node-2"}
-        node.node.parts.cluster._reported_versions.clear()
-        await node.admin.AddNode(admin_pb2.AddNodeRequest(node="node-6"), timeout=SECONDS)
 
 
 async def test_more_than_five_bootstrap_members_are_registered_even_if_some_are_down(tmp_path: Path) -> None:

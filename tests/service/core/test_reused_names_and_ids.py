@@ -10,13 +10,10 @@ from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
 from tallymq.service.server.node import now_ms
-from tallymq.txn.metadata import webhook
 from tallymq.txn.model.commands import CreateWebhook, DeleteMirror, PutMirror
-from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Mirror
-from tallymq.txn.model.types import MACHINE_VERSION_12, Identity
+from tallymq.txn.model.types import Identity
 from tallymq.txn.model.webhook import NO_SECRET, Webhook
-from tallymq.txn.queries.cross_shard import recorded_version
 from tests.support.service import running
 from tests.support.service.access import ROOT, flushed, grants
 from tests.support.service.broker import batches
@@ -86,22 +83,3 @@ async def test_a_tenant_is_not_deleted_while_a_mirror_or_a_webhook_would_reach_i
     await cluster.require(cluster.metadata, CreateWebhook(Webhook("feed", "acme/t", "url", "root", 1, 1, 0, NO_SECRET)))
     with pytest.raises(Refused, match="webhook feed"):
         await tenants.delete_tenant(ROOT, "acme")
-
-
-async def test_during_an_upgrade_the_name_of_a_deleted_user_is_not_given_its_webhooks(open_node, monkeypatch):
-    cluster, access = open_node.parts.cluster, open_node.access
-    assert recorded_version(cluster.metadata.view) < MACHINE_VERSION_12
-    with monkeypatch.context() as patch:
-        patch.setattr(cluster, "members_without_version", lambda _, v: {"node-2"} if v >= MACHINE_VERSION_12 else set())
-        await open_node.enable()
-        await open_node.user("ann")
-        hook = Webhook("feed", "orders", "url", "ann", 1, 1, 0, NO_SECRET)
-        await cluster.require(cluster.metadata, CreateWebhook(hook))
-        await access.delete_user(ROOT, "ann")
-        with pytest.raises(Refused, match="UPGRADE_UNFINISHED"):
-            await open_node.user("ann")
-        with pytest.raises(Refused, match="UPGRADE_UNFINISHED"):
-            await access.add_grants(ROOT, "ann", grants("consume topic orders"))
-        await open_node.user("bob")
-    await open_node.user("ann")
-    assert webhook.find(reading(cluster.metadata.view), hook.id).is_orphaned

@@ -84,9 +84,6 @@ async def test_adding_queues_asks_remote_shards_concurrently(tmp_path, monkeypat
 async def test_an_impossible_resize_changes_nothing(five):
     for fields in ({"shard_count": 3}, {"shard_count": 261}, {"replication_factor": 2}, {"replication_factor": 6}):
         assert await error_of(resize(five, **fields)) == "OUT_OF_RANGE"
-    five.host.rules["node-2"] = 10
-    assert await error_of(resize(five, replication_factor=3)) == "UPGRADE_UNFINISHED"
-    five.host.rules.clear()
     assert await error_of(resize(five, shard_count=5)) == "NODE_UNREACHABLE", "no peer is bound to a directory"
     await five.admin.ReplaceNode(pb.ReplaceNodeRequest(node="node-5", by="node-6"))
     assert await error_of(resize(five, shard_count=5)) == "OPERATION_IN_PROGRESS"

@@ -24,8 +24,7 @@ from tallymq.service.peers import remote_shards
 from tallymq.service.peers import rpc as asking
 from tallymq.service.server import wiring
 from tallymq.txn.model.answers import HalfInfo, QueueInfo
-from tallymq.txn.model.commands import EnsureQueue, PutGroup, RaiseVersion
-from tallymq.txn.model.types import MACHINE_VERSION_12
+from tallymq.txn.model.commands import EnsureQueue, PutGroup
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.transactions import Listed
 from tests.support.other_node import OtherNode
@@ -308,22 +307,14 @@ async def test_a_replica_that_is_catching_up_is_not_queried(spread: Running, mon
     assert await asking == (3, 2)
 
 
-@pytest.mark.parametrize("is_upgraded", [False, True])
-async def test_a_groups_positions_are_asked_for_in_a_way_that_every_node_knows(
-    spread: Running, is_upgraded: bool
-) -> None:
+async def test_a_groups_positions_are_asked_of_the_shards_leader(spread: Running) -> None:
     other, cluster = OtherNode(spread), spread.node.parts.cluster
     spread.host.shards[AWAY].leader = "node-2"
-    if is_upgraded:
-        await spread.host.shards[0].propose(RaiseVersion(MACHINE_VERSION_12))
     await spread.host.shards[1].propose(EnsureQueue("t", 1, 0, 1, 0, 0))
     queue = lookup.queue(spread.host.shards[1].view, "t", 0)
     found = queue, initial_position("bank-b", queue)
     first = asyncio.ensure_future(anext(replica_queries.positions_of(cluster, cluster.shards[AWAY], "bank-b")))
-    if is_upgraded:
-        answers(other, await asked(other, "group_positions"), ([found], None))
-    else:
-        answers(other, await asked(other, "group_queues"), [(queue, None), found])
+    answers(other, await asked(other, "group_positions"), ([found], None))
     assert await first == found
 
 

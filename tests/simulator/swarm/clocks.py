@@ -8,7 +8,7 @@ from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.state import FrameState
-from tallymq.txn.model.types import MACHINE_VERSION_14, Delete, Effect, Put, View
+from tallymq.txn.model.types import TIME_STEPS_VERSION, Delete, Effect, Put, View
 from tallymq.txn.queries.cross_shard import recorded_version
 from tests.simulator.shape import Fault
 from tests.simulator.watch import Violation
@@ -21,7 +21,7 @@ SLACK_MS = 2 * STEP_MS_MIN
 
 
 def _records_jumps(world: "Swarm") -> bool:
-    return all(recorded_version(log.model.view) >= MACHINE_VERSION_14 for log in world.logs)
+    return all(recorded_version(log.model.view) >= TIME_STEPS_VERSION for log in world.logs)
 
 
 def suspend(world: "Swarm", duration_ms: int) -> None:

@@ -8,7 +8,7 @@ from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys, outcomes
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.state import Counting, HalfState
-from tallymq.txn.model.types import MACHINE_VERSION_12, Delete, Effect, Put, Role, View
+from tallymq.txn.model.types import MACHINE_VERSION_MIN, Delete, Effect, Put, Role, View
 from tests.support.reference_counts import pairs
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ class Coverage:
                 self.counts[RESET_IN_REDRIVE] += any(message.only_for for _, message in owed)
             case c.UpdateTopic() if "queue_shards" in command.changed:
                 self.counts[GROWTH_IN_TRANSACTION] += self._has_participant_in_doubt(command.name)
-            case c.RaiseVersion(version=version) if version >= MACHINE_VERSION_12:
+            case c.RaiseVersion(version=version) if version > MACHINE_VERSION_MIN:
                 self.counts[UPGRADE_WITH_DATA] += bool(shard.ids and self._world.shape.old_version)
             case c.StepTime() if command.to_ms < command.from_ms:
                 scheduled = (keys.IN_DOUBT, keys.IN_FLIGHT)

@@ -197,8 +197,6 @@ class Host(InstantHost):
     def connected_peers(self) -> frozenset[str]:
         return self._node.world.links.peers_of(self.node)
 
-    service_peers = connected_peers
-
     def machine_version_of(self, node: str) -> int:
         return self._node.world.nodes[node].version if node in self.connected_peers() else 0
 

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from random import Random
 
-from tallymq.txn.model.types import MACHINE_VERSION_12
+from tallymq.txn.model.types import MACHINE_VERSION_MIN
 from tests.simulator.shape import SECOND_US, Fault
 from tests.simulator.swarm.actions import ACTIONS, ALWAYS, FEATURES
 from tests.simulator.swarm.actions.client import KEYED, PLAIN, RANKED
@@ -39,7 +39,7 @@ def draw_plan(seed: int) -> Plan:
         topics=chance.choice(((KEYED,), (PLAIN,), (KEYED, PLAIN), (KEYED, PLAIN), (KEYED, RANKED))),
         groups=chance.choice((("first",), ("first", "acme/second"))),
         chaos_us=chance.choice((5, 5, 8)) * SECOND_US,
-        old_version=MACHINE_VERSION_12 - chance.randint(1, 2) if "upgrade" in faults else 0,
+        old_version=MACHINE_VERSION_MIN if "upgrade" in faults else 0,
     )
 
 

@@ -7,7 +7,7 @@ from tallymq.raftlog.node.shard import ShardHandle
 from tallymq.txn.model import commands as c
 from tallymq.txn.model.commands import TrimQueue
 from tallymq.txn.model.outcomes import QueueTrimmed
-from tallymq.txn.model.types import MACHINE_VERSION_15, Identity
+from tallymq.txn.model.types import PURGES_VERSION, Identity
 from tests.raftlog.node.traffic import TOPIC, publish
 from tests.raftlog.snapshot.pair import NOW_MS, SHARD, batch_of
 
@@ -28,7 +28,7 @@ def trim_junk(node):
     node.do(c.TrimQueue("junk", 2, SHARD, 1 << 40, 1_000))
 
 
-def flood(node, entries=12, version=MACHINE_VERSION_15):
+def flood(node, entries=12, version=PURGES_VERSION):
     """Store entries with junk between two small messages. Return the orders by offset."""
     node.do(c.RaiseVersion(version))
     node.do(c.EnsureQueue(TOPIC, 1, SHARD, 4, 0, 0))

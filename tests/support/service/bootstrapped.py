@@ -9,8 +9,8 @@ from tallymq.proto import admin_pb2
 from tallymq.service.auth.tokens import Token
 from tallymq.txn.model import commands
 from tallymq.txn.model.outcomes import OperationBegun
-from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED, OperationStage, View
-from tallymq.txn.queries import cross_shard, lookup
+from tallymq.txn.model.types import OperationStage, View
+from tallymq.txn.queries import lookup
 from tests.service.bad_admin_requests import join_request
 from tests.support.service.running import SECONDS, Running
 
@@ -26,15 +26,6 @@ def view(node: Running) -> View:
 async def settle(node: Running) -> None:
     """Connect the peers, and wait until the first node has finished its startup writes."""
     node.host.connected |= {"node-2", "node-3"}
-    shards = node.host.shards
-    for shard in shards:
-        # Otherwise the node would retry only a second later.
-        node.node.parts.shards.resolvers.began_to_lead(shard)
-    await until(
-        lambda: all(
-            cross_shard.recorded_version(shard.view) == STATE_MACHINE_VERSION_RECORDED for shard in shards.values()
-        )
-    )
     await until(lambda: len(lookup.nodes(view(node))) == 3)
 
 

@@ -15,8 +15,11 @@ from tallymq.proto import admin_pb2, admin_pb2_grpc, broker_pb2_grpc, messaging_
 from tallymq.raftlog.node.host import Host
 from tallymq.service.config.loading import load
 from tallymq.service.controllers.versions import Versions
+from tallymq.service.core.upgrade import enable_version
 from tallymq.service.fronts.grpc.status import DETAILS_KEY
 from tallymq.service.server.node import Node, now_ms
+from tallymq.txn.model.commands import RaiseVersion
+from tallymq.txn.model.types import MACHINE_VERSION_MIN
 from tests.support.instant_host import InstantHost
 
 SECONDS = 60.0
@@ -52,11 +55,19 @@ class Running:
 
 
 @asynccontextmanager
-async def running(data: Path, *, instant: bool, log_ahead_ms: int = 0, **options: str) -> AsyncIterator[Running]:
-    """Run a node in this process on free ports. `log_ahead_ms` puts the instant host's clock ahead of the node's."""
+async def running(
+    data: Path, *, instant: bool, log_ahead_ms: int = 0, stored_version: int = 0, **options: str
+) -> AsyncIterator[Running]:
+    """Run a node in this process on free ports.
+
+    For the instant host, `log_ahead_ms` puts its clock ahead of the node's, and `stored_version` is the state machine
+    version that an earlier release has left on its shards.
+    """
 
     async def start_instant(settings, listener, _version):
         host = InstantHost(settings.node, settings.shard_count, lambda: now_ms() + log_ahead_ms, settings.members)
+        for shard in host.shards.values() if stored_version else ():
+            await shard.propose(RaiseVersion(stored_version))
         host.listener = listener
         host.holding = {settings.node} if settings.holds_upgrades else set()
         return host
@@ -71,9 +82,11 @@ async def running(data: Path, *, instant: bool, log_ahead_ms: int = 0, **options
         "spread_queues": "true",
     }
     node = Node(load(None, {}, plain | options), start_instant if instant else Host.start)
-    # Tests of upgrades add an outdated member later, so an instant shard gets a version only when a call needs it.
+    # Tests of upgrades add an outdated member later, so an instant shard gets a newer version only if a call needs it.
     with patch.object(Versions, "raise_versions", AsyncMock()) if instant else nullcontext():
         await node.start()
+    for shard in node.parts.cluster.led() if instant else ():
+        await enable_version(node.parts.cluster, shard, MACHINE_VERSION_MIN)
     # Tests compare the state before and after rejected calls, so denials are stored only when a test flushes them.
     node.parts.access.audit.denials.flush_s = 3_600
     try:

@@ -13,7 +13,7 @@ import pytest
 
 from tallymq.txn.model import bits
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.types import MACHINE_VERSION_17, Batch, Identity
+from tallymq.txn.model.types import POSTPONING_VERSION, Batch, Identity
 from tallymq.txn.queries import lookup
 
 SEEDS = [int(os.environ["SEED"])] if "SEED" in os.environ else range(24)
@@ -188,12 +188,12 @@ def test_each_message_is_leased_within_its_bound_under_endless_load(one_queue, s
 @pytest.mark.parametrize("seed", range(4))
 def test_the_rule_before_the_upgrade_starves_new_messages(one_queue, seed):
     with pytest.raises(StarvedError):
-        Load(one_queue, seed, version=MACHINE_VERSION_17).run()
+        Load(one_queue, seed, version=POSTPONING_VERSION).run()
 
 
 def test_before_the_upgrade_a_lease_goes_on_after_released_messages_that_fit_in_part(one_queue):
     """Replicas of 0.7.0 apply the same entry, and lease these offsets."""
-    shard = one_queue(version=MACHINE_VERSION_17)
+    shard = one_queue(version=POSTPONING_VERSION)
     shard.publish(0)
     shard.do(c.Release("g", tuple(shard.lease().values()), delay_ms=10))
     large = Batch("t", 0, 1, count=3, start=0, length=12_000, crc32c=0)

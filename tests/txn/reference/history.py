@@ -32,7 +32,7 @@ from tallymq.txn.model.commands import (
     TrimQueue,
 )
 from tallymq.txn.model.outcomes import Done, Expired, Leased, Result
-from tallymq.txn.model.types import MACHINE_VERSION_18, Batch, Identity
+from tallymq.txn.model.types import TURNS_VERSION, Batch, Identity
 from tallymq.txn.queries import lookup
 from tests.support.reference_counts import count_all
 from tests.support.view import Shard
@@ -61,7 +61,7 @@ class History:
         # Half of the histories keep the rules of a cluster that is not upgraded.
         self.model.takes_turns = seed % 2 == 1
         if self.model.takes_turns:
-            self.shard.do(RaiseVersion(MACHINE_VERSION_18))
+            self.shard.do(RaiseVersion(TURNS_VERSION))
         # Drawn separately, so that cross-shard commands do not change the histories that have none.
         self.words = (
             Words(self.random, self.model.cross_shard, INSTANCE) if random.Random(~seed).random() < 0.3 else None

@@ -15,15 +15,13 @@ from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.queries.replica_queries import group_pages
 from tallymq.service.core.queries.watching import poll_until
 from tallymq.service.core.quotas.accounts import Accounts
-from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.metadata import mirror, webhook
 from tallymq.txn.metadata.tenant import defaults, tenant_subject
 from tallymq.txn.model.access import Grant
 from tallymq.txn.model.commands import DeleteTenant, PutDefaultQuotas, PutQuotas
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.types import MACHINE_VERSION_12, Quotas
-from tallymq.txn.model.versions import machine_version
+from tallymq.txn.model.types import Quotas
 from tallymq.txn.queries import quotas as queries
 
 
@@ -57,7 +55,6 @@ class TenantAdmin:
         subject = subject_of_tenant(name)
         await self._require_tenant(subject)
         metadata = self._cluster.metadata
-        await enable_version(self._cluster, metadata, MACHINE_VERSION_12)
         if remnant := next(chain(self._remnants(subject), self._principals(subject)), ""):
             raise Refused(Error.TENANT_NOT_EMPTY, remnant)
         await self._cluster.require(metadata, DeleteTenant(subject))
@@ -102,7 +99,6 @@ class TenantAdmin:
         if kind == "user":
             _check_user_quotas(changes)
         metadata = self._cluster.metadata
-        await require_version(self._cluster, metadata, MACHINE_VERSION_12)
         await self._cluster.require(metadata, PutDefaultQuotas(kind, Quotas(**changes), tuple(changes)))
         return defaults(reading(metadata.view), kind)
 
@@ -116,10 +112,8 @@ class TenantAdmin:
         check_quotas(changes)
         metadata = self._cluster.metadata
         if not create and (tenant := tenant_subject(subject)):
-            # Checked first, because a rejected call must not raise the state format.
             await self._require_tenant(tenant)
         command = PutQuotas(subject, Quotas(**changes), tuple(changes), create)
-        await require_version(self._cluster, metadata, machine_version([command]))
         result = await self._cluster.ask(metadata, command)
         if isinstance(result, Rejection):
             raise from_outcome(result, subject.removesuffix("/"))

@@ -28,8 +28,6 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.queries.watching import poll_until
-from tallymq.service.core.upgrade import enable_version, require_version
-from tallymq.txn.metadata import owners, webhook
 from tallymq.txn.metadata.access import GRANTS_MAX
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState
 from tallymq.txn.model.commands import (
@@ -44,9 +42,6 @@ from tallymq.txn.model.commands import (
     SetAuthMode,
     SuspendUser,
 )
-from tallymq.txn.model.draft import reading
-from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12
-from tallymq.txn.model.versions import machine_version
 
 USERS_LISTED_MAX = 100
 """Users per page. With the most grants and the longest names, a page has 3 MB."""
@@ -115,12 +110,11 @@ class AccessAdmin:
         return await self._change_user(name, AddKey(name, self._sealed(key, secret)))
 
     async def check_key_expiry(self, principal: Principal, name: str, expires_ms: int) -> None:
-        """Raise Refused unless a new key can expire then. Call it first: an older leader would ignore the expiry."""
+        """Raise Refused unless a new key can expire then."""
         check_range(expires_ms, 0, TIME_MS_MAX, "expires_time_ms")
         await self._cluster.catch_up(self._cluster.metadata)
         if expires_ms <= self._cluster.metadata.clock_ms:
             raise _invalid("A new key must expire in the future.")
-        await require_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_12)
 
     async def delete_key(self, principal: Principal, name: str, key_id: str) -> User:
         """Delete one of a user's keys."""
@@ -167,8 +161,6 @@ class AccessAdmin:
 
     async def add_grants(self, principal: Principal, name: str, grants: Sequence[Grant]) -> User:
         """Add grants to any name. The caller must administer that name and everything that the grants cover."""
-        if any(grant.kind == MQTT_TOPIC for grant in grants):
-            await require_version(self._cluster, self._cluster.metadata, MACHINE_VERSION_12)
         return await self._change_user(name, ChangeGrants(name, add=tuple(grants)))
 
     async def remove_grants(self, principal: Principal, name: str, grants: Sequence[Grant]) -> User:
@@ -229,13 +221,6 @@ class AccessAdmin:
             raise _invalid("secret_sha256 is not the SHA-256 of the secret.")
         return replace(key, sealed_secret=self._secrets.seal(key.id, secret) if secret else b"")
 
-    def _revives_webhook(self, command: Command) -> bool:
-        """Return whether a command uses the name of a deleted owner, whose webhooks only version 12 orphans."""
-        draft = reading(self._cluster.metadata.view)
-        if not isinstance(command, CreateUser | ChangeGrants) or not owners.is_gone(draft, command.name):
-            return False
-        return any(each.owner == command.name for each in webhook.listed(draft))
-
     async def _change_user(self, name: str, command: Command) -> User:
         await self._change(command)
         return self._user(name)
@@ -243,10 +228,6 @@ class AccessAdmin:
     async def _change(self, command: Command) -> None:
         """Commit a change, and give the other nodes a moment to apply it, so that a new key works on each at once."""
         cluster, metadata = self._cluster, self._cluster.metadata
-        # No revocation waits for an upgrade, but the newer rules apply as soon as all nodes have them.
-        if not await enable_version(cluster, metadata, MACHINE_VERSION_12) and self._revives_webhook(command):
-            await require_version(cluster, metadata, MACHINE_VERSION_12)
-        await require_version(cluster, metadata, max(machine_version([command]), MACHINE_VERSION_11))
         await cluster.require(metadata, command)
         index = metadata.last_index
 

@@ -24,9 +24,9 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import group_pages_of, has_group_remnants
 from tallymq.service.core.survey import CallsAt
-from tallymq.service.core.upgrade import require_support, require_version
+from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.types import MACHINE_VERSION_15
+from tallymq.txn.model.types import MACHINE_VERSION_MIN
 from tallymq.txn.mqtt import retained
 from tallymq.txn.queries import lookup
 
@@ -69,7 +69,6 @@ class ErasureAdmin:
         check_text(erasure_id, 0, ID_BYTES_MAX, "erasure_id")
         # The list of nodes and shards must be current.
         await self._cluster.catch_up(self._cluster.metadata)
-        require_support(self._cluster, self._cluster.metadata, MACHINE_VERSION_15)
         erasure_id = erasure_id or secrets.token_hex(8)
         found = await self._ask_nodes(erasure_id, [])
         if None in found.values():
@@ -93,7 +92,8 @@ class ErasureAdmin:
         led = self._cluster.shards.get(shard)
         if led is None:
             raise Refused(Error.METADATA_BEHIND, f"shard {shard}")
-        await require_version(self._cluster, led, MACHINE_VERSION_15)
+        # Stored data: the log can be rewritten only once a shard of an older release has left its format.
+        await require_version(self._cluster, led, MACHINE_VERSION_MIN)
         await self._cluster.catch_up(led)
         asked_s = self._asked_s.setdefault(erasure_id, time.monotonic())
         if len(self._asked_s) > IDS_MAX:

@@ -26,7 +26,7 @@ from tallymq.service.core.host import HEALTHY
 from tallymq.service.core.queries.replica_queries import members
 from tallymq.txn.metadata.operation import RECORDS_MAX as OPERATIONS_KEPT
 from tallymq.txn.model.commands import Join
-from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12, NodeStage
+from tallymq.txn.model.types import MACHINE_VERSION_MIN, NodeStage
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.cross_shard import recorded_version
 from tallymq.txn.queries.epoch import epoch_of
@@ -113,20 +113,11 @@ class JoinAdmin:
         check_range(machine_version, 0, FORMAT_VERSION_MAX, "machine_version")
         metadata = self._cluster.metadata
         await self._cluster.catch_up(metadata)
-        if self._authorizer.policy.revision and machine_version < MACHINE_VERSION_11:
-            raise Refused(
-                Error.OUT_OF_RANGE, f"this cluster has users and grants, which TallyMQ {version} would ignore"
-            )
-        if epoch_of(metadata.view) and machine_version < MACHINE_VERSION_11:
-            raise Refused(
-                Error.OUT_OF_RANGE, f"this cluster was restored or recovered, and TallyMQ {version} is too old"
-            )
-        if self._cluster.layout.version and machine_version < MACHINE_VERSION_11:
-            raise Refused(Error.OUT_OF_RANGE, f"this cluster has a stored layout, which TallyMQ {version} cannot read")
         # Any shard can be the first to need the version, and it raises the format of every snapshot from this node.
         recorded = max(recorded_version(shard.view) for shard in self._cluster.host.shards.values())
-        if recorded >= MACHINE_VERSION_12 and machine_version < recorded:
-            raise Refused(Error.OUT_OF_RANGE, f"this cluster was upgraded, and TallyMQ {version} is too old")
+        if machine_version < max(recorded, MACHINE_VERSION_MIN):
+            message = f"TallyMQ {version} on {parsed.node} is too old for this cluster. The token was not used."
+            raise Refused(Error.OUT_OF_RANGE, message=message, hint="Install the version of the other nodes there.")
         if has_joined:
             return self._confirm_membership(parsed.node, signing.key_digest)
         command = Join(parsed.node, parsed.digest, signing.key_digest, str(client), peer.host, peer.port)

@@ -47,12 +47,10 @@ from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.leaderless import Absences, leaderless_text
 from tallymq.service.core.queries.replica_queries import Members, members
-from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn import machine
 from tallymq.txn.model import outcomes
 from tallymq.txn.model.answers import OperationInfo
 from tallymq.txn.model.commands import (
-    NODES_MAX_VERSION_9,
     Barrier,
     BeginAdd,
     BeginRemove,
@@ -62,8 +60,7 @@ from tallymq.txn.model.commands import (
     Entry,
     PutLayout,
 )
-from tallymq.txn.model.types import MACHINE_VERSION_14, NodeStage, OperationKind, OperationStage
-from tallymq.txn.model.versions import needs_more_nodes
+from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
 from tallymq.txn.queries import lookup
 
 TOKEN_LIFETIME_MS_DEFAULT = 3_600_000
@@ -134,11 +131,6 @@ class MembershipAdmin:
         replicas = await self._replicas()
         self._check_begin(command, replicas)
         self._check_signers()
-        if needs_more_nodes(command):
-            # An earlier version supports at most five nodes and would stop at this command.
-            self._cluster.require_known(self._cluster.metadata, command)
-        if nodes_max > NODES_MAX_VERSION_9:
-            require_support(self._cluster, self._cluster.metadata)
         steps = self._plan(replicas, configured, adding=node, zone=zone)
         return MembershipChange(steps) if dry_run else MembershipChange(steps, await self._begin(command), token.text)
 
@@ -223,7 +215,6 @@ class MembershipAdmin:
                 f"The nodes' clocks are {abs(apart_ms) // 1_000} s {side} the caller's clock. Nothing was changed."
             )
             raise Refused(Error.OUT_OF_RANGE, message=message, hint="Correct whichever clocks are wrong first.")
-        await require_version(self._cluster, led, MACHINE_VERSION_14)
         await about_to_change(led)
         # This records any earlier step, which would keep the shard from taking another.
         await self._cluster.require(led, Barrier())
@@ -426,7 +417,6 @@ def check_applies(shard: Shard, command: Command) -> None:
 async def store_base_layout(cluster: Cluster) -> None:
     """Store the present placement, before the nodes or their zones change."""
     if (layout := base_layout(cluster)) != cluster.layout:
-        await require_version(cluster, cluster.metadata)
         await cluster.require(cluster.metadata, PutLayout(layout, ()))
 
 

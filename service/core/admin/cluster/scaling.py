@@ -23,7 +23,6 @@ from tallymq.service.core.admin.cluster.topology import members_of, next_layout,
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.queries.watching import wait_until
-from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.commands import PutLayout
 from tallymq.txn.model.layout import AddedShard, Layout
 from tallymq.txn.queries import lookup
@@ -101,9 +100,7 @@ class ScalingAdmin:
 
     async def _store(self, command: PutLayout, *, dry_run: bool) -> None:
         cluster = self._cluster
-        require_support(cluster, cluster.metadata)
         if not dry_run:
-            await require_version(cluster, cluster.metadata)
             await cluster.require(cluster.metadata, command)
 
     def _new_shard(self, number: int, layout: Layout, places: Sequence[NodePlace]) -> AddedShard:

@@ -13,9 +13,7 @@ from tallymq.raftlog.node.rebalancing import rebalance
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.config.values import parse_address
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.upgrade import is_supported
 from tallymq.txn.model.answers import NodeInfo
-from tallymq.txn.model.commands import NODES_MAX_VERSION_9
 from tallymq.txn.model.layout import Layout
 from tallymq.txn.model.types import NodeStage
 from tallymq.txn.queries import lookup
@@ -85,7 +83,7 @@ def base_layout(cluster: Cluster) -> Layout:
     """
     metadata = cluster.metadata
     is_needed = cluster.layout.version or not cluster.is_fully_replicated
-    if not is_needed or lookup.running_operation(metadata.view) or not is_supported(cluster, metadata):
+    if not is_needed or lookup.running_operation(metadata.view):
         return cluster.layout
     places = places_of(lookup.nodes(metadata.view))
     return next_layout(cluster, places, len(cluster.shards), cluster.replication_factor)
@@ -97,13 +95,8 @@ def reachable_nodes(cluster: Cluster) -> frozenset[str]:
 
 
 def declared_nodes_max(cluster: Cluster, nodes: int) -> int:
-    """Return the node limit that a command must declare to allow a cluster of `nodes` nodes.
-
-    It is the lowest limit that will do, so that earlier versions accept the command too. 0 stands for five nodes.
-    """
-    if cluster.is_fully_replicated or nodes <= VOTERS_MAX:
-        return 0
-    return NODES_MAX_VERSION_9 if nodes <= NODES_MAX_VERSION_9 else NODES_MAX
+    """Return the node limit that a command must declare to allow a cluster of `nodes` nodes. 0 stands for five."""
+    return 0 if cluster.is_fully_replicated or nodes <= VOTERS_MAX else NODES_MAX
 
 
 def names_of(info: NodeInfo) -> set[str]:

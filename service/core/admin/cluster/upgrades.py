@@ -10,21 +10,15 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import about_to_change
 from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.model.commands import RaiseVersion
-from tallymq.txn.model.types import MACHINE_VERSION_11, STATE_MACHINE_VERSION
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION, STATE_MACHINE_VERSION
 from tallymq.txn.queries.cross_shard import recorded_version
 
 FEATURES_BY_VERSION = {
-    12: "key expiry, suspensions, default quotas and inbox repairs",
-    13: "faster outbox shipping and held repairs",
-    14: "corrections of a shard's time",
-    15: "purges and erasures",
-    16: "compact records of purged messages",
-    17: "postponing, hourly rates and faster busy keys",
-    18: "`group retry`, and turns between new and repeated messages",
-    19: "`group leave`",
-    20: "filters that end with their consumers, mirrored filters, and the deletion of mirrored groups",
+    FILTER_SETTERS_VERSION: (
+        "filters that end with their consumers, mirrored filters, and the deletion of mirrored groups"
+    ),
 }
-"""What waits for each state machine version, in an operator's words."""
+"""What waits for each state machine version above the minimum, in an operator's words."""
 
 
 @dataclass(frozen=True)
@@ -38,14 +32,14 @@ class UpgradeStatus:
 
 def upgrade_status(cluster: Cluster) -> UpgradeStatus:
     """Return this node's view of the upgrade."""
-    return UpgradeStatus(cluster.node in cluster.upgrade_holders(), STATE_MACHINE_VERSION, _waiting_features(cluster))
+    holds = cluster.node in cluster.versions.upgrade_holders()
+    return UpgradeStatus(holds, STATE_MACHINE_VERSION, _waiting_features(cluster))
 
 
 def _waiting_features(cluster: Cluster) -> list[str]:
-    in_force = recorded_version(cluster.metadata.view)
-    if in_force < MACHINE_VERSION_11:
-        # The cluster is new, or this replica is.
+    if not cluster.versions.are_formats_known:
         return []
+    in_force = recorded_version(cluster.metadata.view)
     return [features for version, features in FEATURES_BY_VERSION.items() if version > in_force]
 
 

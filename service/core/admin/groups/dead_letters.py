@@ -16,10 +16,8 @@ from tallymq.service.core.lifecycle import time_left_s
 from tallymq.service.core.queries.replica_queries import group_record
 from tallymq.service.core.queries.watching import catch_up_with_leader, has_follower
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.answers import DeadLetterInfo, TopicInfo
 from tallymq.txn.model.outcomes import DeadLettersRemoved
-from tallymq.txn.model.types import MACHINE_VERSION_14
 from tallymq.txn.queries import lookup
 
 CHECK_S = 3.0
@@ -90,7 +88,6 @@ class DeadLetterAdmin:
             await self._mark_overtaken(shard, page, selection)
         if dry_run or not page.letters:
             return page.handled(len(page.letters), time_ms)
-        await require_version(self._cluster, shard)
         result = await self._cluster.require(shard, page.redrive_command() if redrive else page.discard_command())
         assert isinstance(result, DeadLettersRemoved)
         return page.handled(result.count, time_ms)
@@ -104,10 +101,6 @@ class DeadLetterAdmin:
         self, shard: Shard, page: Page, selection: Selection, *, dry_run: bool
     ) -> Handled:
         time_ms = shard.clock_ms
-        if dry_run:
-            require_support(self._cluster, shard, MACHINE_VERSION_14)
-        else:
-            await require_version(self._cluster, shard, MACHINE_VERSION_14)
         await self._read_records(shard, page)
         page.leave_out_overtaken(await self._mark_overtaken(shard, page, selection))
         if dry_run or not page.letters:

@@ -14,10 +14,8 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.queries.replica_queries import has_departed, shards_of
 from tallymq.service.core.queries.watching import wait_until
-from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import LeaveTopic
-from tallymq.txn.model.types import MACHINE_VERSION_19
 from tallymq.txn.queries import lookup
 
 log = structlog.get_logger("tallymq.service.core.admin.groups")
@@ -41,7 +39,6 @@ class DepartureAdmin:
         cluster = self._cluster
         await cluster.catch_up(cluster.metadata)
         info = await find_group(cluster, group)
-        require_support(cluster, cluster.metadata, MACHINE_VERSION_19)
         # A deleted topic has no queues, but the group may still have options for it.
         found = cluster.find_topic(topic)
         is_read = found is not None and await self._readers.is_read(group, found)
@@ -49,7 +46,6 @@ class DepartureAdmin:
         departure = plan_departure(info, topic, stakes, is_read=is_read)
         if dry_run or not departure.was_member:
             return departure
-        await require_version(cluster, cluster.metadata, MACHINE_VERSION_19)
         async with self._filter_claims.changing(group, topic, Filter()):
             await cluster.require(cluster.metadata, LeaveTopic(group, topic))
         log.info("group left a topic", group=group, topic=topic, by=principal.name, **vars(departure))

@@ -57,7 +57,7 @@ from tallymq.service.core.queries.replica_queries import (
 )
 from tallymq.service.core.queries.watching import catch_up_followers, poll_until, wait_until
 from tallymq.service.core.tasks import wait_up_to
-from tallymq.service.core.upgrade import enable_version, is_supported, require_version
+from tallymq.service.core.upgrade import is_supported, require_version
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.metadata.mirror import following
 from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo, TopicInfo
@@ -77,13 +77,9 @@ log = structlog.get_logger("tallymq.service.core.admin.groups")
 
 @dataclass(frozen=True)
 class GroupUpdate:
-    """The result of `put_group`. `replaced` are the topic's previous settings, if it had its own.
-
-    `group_wide`: settings meant for one topic were applied to the whole group, because an upgrade is unfinished.
-    """
+    """The result of `put_group`. `replaced` are the topic's previous settings, if it had its own."""
 
     group: Group
-    group_wide: bool = False
     replaced: GroupSettings | None = None
 
 
@@ -147,11 +143,9 @@ class GroupAdmin:
         full = with_defaults(name, given)
         values = (full.attempts_max, full.lease_ms, full.backoff_ms_min, full.backoff_ms_max)
         command = PutGroup(name, *values, deletion=deletion_of(metadata, name))
-        if topic and await enable_version(self._cluster, metadata):
+        if topic:
             policy = TopicPolicy(topic, full.attempts_max, given.lease_ms, full.backoff_ms_min, full.backoff_ms_max)
             return await self._put_topic_policy(principal, name, policy, remove=settings is None)
-        if topic and settings is None:
-            raise Refused(Error.UPGRADE_UNFINISHED, "settings per topic are not in use yet")
         if metadata.is_leader:
             admit_group(self._cluster, name)
         await self._cluster.require(metadata, command)
@@ -159,7 +153,7 @@ class GroupAdmin:
         info = stored or GroupInfo(name, *values)
         info = GroupInfo(name, *values, info.policies, info.options)
         await self._wait_until_copied(name)
-        return GroupUpdate(group_of(self._visible(principal, info), ()), group_wide=bool(topic))
+        return GroupUpdate(group_of(self._visible(principal, info), ()))
 
     async def update_group(
         self, principal: Principal, update: UpdateGroup, settings: GroupSettings | None = None, *, create: bool = False
@@ -180,7 +174,6 @@ class GroupAdmin:
             else await find_group(self._cluster, name)
         )
         wanted = merged(before, topic, settings) if settings else None
-        self.filter_claims.require_support(name, topic, filter_after(lookup.group(metadata.view, name), update))
         if update.changed or (wanted and topic):
             await require_version(self._cluster, metadata, machine_version([update]))
         await ensure_in_metadata(self._cluster, name)
@@ -199,14 +192,9 @@ class GroupAdmin:
         return group_of(self._visible(principal, info), [topic] if topic else []), missing
 
     async def _hold(self, name: str, topic: str) -> bool:
-        """Make a group hold a topic's messages. Return False during an upgrade, or at the group's limit of topics.
-
-        Neither fails the call, because earlier versions created the group in both cases. The client warns instead.
-        """
+        """Make a group hold a topic's messages. Return False, and do not fail, at the group's limit of topics."""
         cluster = self._cluster
         command = hold_command(name, topic)
-        if not await enable_version(cluster, cluster.metadata, machine_version([command])):
-            return False
         return isinstance(await cluster.ask(cluster.metadata, command), Done)
 
     async def list_groups(self, principal: Principal, after: str = "", limit: int = 0) -> dict[str, ListedGroup]:
@@ -264,9 +252,6 @@ class GroupAdmin:
             if mirrors:
                 await require_version(self._cluster, metadata, FILTER_SETTERS_VERSION)
             command = DeleteGroup(name, leaves_mirrors=bool(mirrors))
-            # Every node is a member of the metadata shard, so this also covers shards without a local replica.
-            for shard in self._cluster.held():
-                self._cluster.require_known(shard, command)
             # The group existed a moment ago, so a rejection only means that a concurrent call deleted it.
             await self._cluster.ask(metadata, command)
             if mirrors:
@@ -329,7 +314,6 @@ class GroupAdmin:
             return DeadLetterDeletion()
         until_ms = until_time_ms or shard.clock_ms
         command = DropDeadLetters(group, topic, info.topic_id, queue, until_ms, DROPPED_AT_ONCE)
-        self._cluster.require_known(shard, command)
         time_ms = shard.clock_ms - 1
         result = await self._cluster.require(shard, command)
         assert isinstance(result, DeadLettersDropped)

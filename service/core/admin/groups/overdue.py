@@ -13,10 +13,7 @@ from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import Lag, groups_overdue
-from tallymq.service.core.upgrade import leader_predates
 from tallymq.txn.model.answers import TopicInfo
-from tallymq.txn.model.types import MACHINE_VERSION_18
-from tallymq.txn.queries.unfinished import Overdue
 
 SHOWN_MAX = 100
 
@@ -50,10 +47,7 @@ class OverdueScan:
         """Note what is overdue for the groups that lag on a queue. Raises Refused."""
         cluster = self._cluster
         clock_ms = shard.clock_ms
-        if not cluster.can_answer_locally(shard) and leader_predates(cluster, shard, MACHINE_VERSION_18):
-            found = {group: Overdue(lag.visible_ms, error="") for group, lag in lags.items()}
-        else:
-            found = await cluster.query(groups_overdue, shard, topic, queue, [*lags])
+        found = await cluster.query(groups_overdue, shard, topic, queue, [*lags])
         for group, overdue in found.items():
             known = self._open.get((group, topic.name), OverdueGroup(0, group, topic.name))
             overdue_ms = max(known.overdue_ms, clock_ms - overdue.since_ms)

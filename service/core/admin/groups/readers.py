@@ -66,5 +66,5 @@ class Readers:
                 # Every consumer that gets messages is known to a leader, so a node that is down need not block this.
                 return False
 
-        nodes = {cluster.node, *cluster.host.service_peers(), *filter(None, leaders)}
+        nodes = {cluster.node, *cluster.host.connected_peers(), *filter(None, leaders)}
         return not any(await asyncio.gather(*map(is_read_on, sorted(nodes))))

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan, Scanned, Scanner, check_scan, redeliver_command
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.shares.pools import Pools
-from tallymq.service.core.upgrade import is_supported, require_version
 from tallymq.txn.model import jumps
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Redelivered
-from tallymq.txn.model.types import MACHINE_VERSION_12, MACHINE_VERSION_13
 
 SCANS_MAX = 2
 """Scans that a node runs at a time."""
@@ -37,18 +33,13 @@ class ReconciliationAdmin:
             time_ms = jumps.certain_ms(reading(shard.view), shard.clock.recorded_ms)
             for _ in scanner.run(topic.topic_id, time_ms):
                 await self._cluster.query_slice.pause()
-        scanner.scanned.holds_repairs = is_supported(self._cluster, shard, MACHINE_VERSION_13)
+        scanner.scanned.holds_repairs = True
         return scanner.scanned
 
     async def redeliver_messages(self, principal: Principal, redelivery: Redelivery) -> int:
         """Deliver finished messages to one group again, and return how many."""
         command = redeliver_command(redelivery)
         shard = self._cluster.shard_of_queue(self._cluster.topic(command.topic), command.queue)
-        if command.skip_held or is_supported(self._cluster, shard, MACHINE_VERSION_13):
-            await require_version(self._cluster, shard, MACHINE_VERSION_13)
-        else:
-            await require_version(self._cluster, shard, MACHINE_VERSION_12)
-            command = replace(command, marks_repair=False)
         result = await self._cluster.require(shard, command)
         assert isinstance(result, Redelivered)
         return result.count

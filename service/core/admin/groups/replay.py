@@ -18,7 +18,6 @@ from tallymq.service.core.queries.replica_queries import reset_plans
 from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
 from tallymq.txn.model.types import Reset
 from tallymq.txn.queries import resets
@@ -52,7 +51,6 @@ class ReplayAdmin:
         command = begin_command(request, topic, plans, principal.name)
         if request.dry_run:
             return ResetResult(command.reset, plans)
-        await require_version(self._cluster, metadata)
         await self._cluster.require(metadata, command)
         reset = self._logged(group, command.reset.request_id)
         if reset is None:
@@ -76,7 +74,6 @@ class ReplayAdmin:
         by_shard = defaultdict[int, list[int]](list)
         for queue in (queues := queues_to_reset(request, topic)):
             by_shard[topic.queue_shards[queue]].append(queue)
-        require_support(self._cluster, self._cluster.metadata)
 
         async def plan(shard: Shard) -> list[QueuePlan]:
             arguments = (request.group, topic, by_shard[shard.number], *request.target)

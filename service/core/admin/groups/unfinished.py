@@ -17,9 +17,7 @@ from tallymq.service.core.host import Shard, read_if_kept
 from tallymq.service.core.queries.replica_queries import group_record, positions_of
 from tallymq.service.core.queries.watching import catch_up_followers
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
-from tallymq.service.core.upgrade import leader_predates, require_support, require_version
 from tallymq.txn.model.answers import TopicInfo
-from tallymq.txn.model.types import MACHINE_VERSION_18
 from tallymq.txn.queries import lookup
 
 CALL_S = 1.0
@@ -54,8 +52,6 @@ class UnfinishedAdmin:
                 queues.setdefault(number, []).append(QueueName(each.name, each.topic_id, queue))
 
         async def ask(shard: Shard) -> Page:
-            if leader_predates(cluster, shard, MACHINE_VERSION_18):
-                raise Refused(Error.UPGRADE_UNFINISHED, shard.leader)
             return await cluster.query_leader(unfinished_page, shard, group, queues[shard.number], first, limit)
 
         pages, also_missing = await cluster.query_available(ask, [cluster.shards[number] for number in queues])
@@ -89,14 +85,12 @@ class UnfinishedAdmin:
             record = await cluster.query_leader(group_record, cluster.metadata, retry.group)
             if record is None or record.info is None:
                 raise Refused(Error.UNKNOWN_GROUP, retry.group)
-        require_support(cluster, shard, MACHINE_VERSION_18)
         retrier = Retrier(lambda: shard.view, topic.topic_id, retry)
         now_s = asyncio.get_running_loop().time
         until_s = now_s() + CALL_S
         for command in retrier.steps(shard.clock_ms):
             if command is not None:
                 try:
-                    await require_version(cluster, shard, MACHINE_VERSION_18)
                     retrier.applied(await cluster.require(shard, command))
                 except Refused:
                     if not retrier.reply.messages:

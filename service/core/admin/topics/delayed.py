@@ -14,7 +14,6 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import shards_of
 from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.messages import cancellation, delayed_index
 from tallymq.txn.model.answers import DelayedInfo
 from tallymq.txn.model.commands import CancelDelayed
@@ -40,8 +39,6 @@ class DelayedAdmin:
 
         async def ask(shard: Shard) -> list[DelayedInfo]:
             queues = [queue for queue, number in enumerate(info.queue_shards) if number == shard.number]
-            if not shard.is_leader:
-                require_support(self._cluster, shard)
             return await self._cluster.query_leader(delayed_page, shard, topic, queues, first, limit + 1)
 
         answers, missing = await self._cluster.query_available(ask, shards_of(self._cluster, info))
@@ -70,18 +67,16 @@ class DelayedAdmin:
             for number, found in answers.items():
                 if found:
                     return cluster.shards[number], found
-            for error in errors.values():
-                require_support(cluster, cluster.metadata)
-                raise error
+            if errors:
+                raise errors[min(errors)]
             unindexed = [cluster.shards[number] for number, found in answers.items() if found is None]
             if not unindexed:
                 raise Refused(Error.UNKNOWN_DELAYED_MESSAGE, message_id.hex())
             await self._complete_index(next((each for each in unindexed if each.is_leader), unindexed[0]))
 
     async def _complete_index(self, shard: Shard) -> None:
-        """Wait until a shard that this node leads has indexed the messages that were delayed before the upgrade."""
+        """Stored data: wait until a shard that is led here has indexed what the first release delayed."""
         self._cluster.require_leader(shard)
-        await require_version(self._cluster, shard)
         await wait_until(lambda: delayed_index.is_complete(reading(shard.view)))
 
 

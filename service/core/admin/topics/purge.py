@@ -9,8 +9,6 @@ from tallymq.proto.broker_logic.purges import Purge, Purger, check_purge
 from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.upgrade import require_support, require_version
-from tallymq.txn.model.types import MACHINE_VERSION_15
 
 CALL_S = 1.0
 """A call proposes no further command after this long, so that it ends within its timeout on a slow disk too."""
@@ -34,13 +32,11 @@ class PurgeAdmin:
         topic = cluster.topic(purge.topic)
         shard = cluster.shard_of_queue(topic, purge.queue)
         await cluster.catch_up(shard)
-        require_support(cluster, shard, MACHINE_VERSION_15)
         purger = Purger(shard.view, shard.applied_index, topic.topic_id, purge)
         if purge.dry_run:
             for _ in purger.preview(partial(self._authorizer.shows, principal, "consumer_group")):
                 await cluster.query_slice.pause()
             return purger.reply.SerializeToString()
-        await require_version(cluster, shard, MACHINE_VERSION_15)
         now_s = asyncio.get_running_loop().time
         until_s = now_s() + CALL_S
         for step, command in enumerate(purger.commands()):

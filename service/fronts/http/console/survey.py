@@ -8,25 +8,18 @@ import time
 from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.rpc import Unreachable
 from tallymq.service.fronts.http.console.visit import Visit
 
 ANSWER_S_MAX = 3.0
-_OUTDATED = "runs an older release, which does not report to the console"
 
 
-async def survey(visit: Visit, *, with_dead_letters: bool = False, judges_nodes: bool = False) -> Survey:
-    """Return all nodes' reports and replicas. A node that does not answer in time is `silent`. Raises Refused.
-
-    A page that `judges_nodes` would call a node of the first release down, so it gets an error instead.
-    """
+async def survey(visit: Visit, *, with_dead_letters: bool = False) -> Survey:
+    """Return all nodes' reports and replicas. A node that does not answer in time is `silent`. Raises Refused."""
     listed = await visit.admin.list_nodes(pb.ListNodesRequest(), visit.principal)
     members = [each for each in listed.nodes if each.stage != pb.NODE_STAGE_REMOVED]
     answers = await asyncio.gather(*(_ask(visit, each, with_dead_letters) for each in members))
-    if judges_nodes and (outdated := [each.node for each in answers if each.silent == _OUTDATED]):
-        hint = "Until all nodes are upgraded, use `tallymq cluster health` and `tallymq node list`."
-        raise Refused(Error.UPGRADE_UNFINISHED, message=f"{outdated[0]} {_OUTDATED}.", hint=hint)
     for answer in answers:
         answer.cluster, answer.nodes = listed.cluster, members
     return Survey(listed.cluster, answers, [], {each.node: each for each in members})
@@ -49,8 +42,7 @@ async def _ask(visit: Visit, status: pb.NodeStatus, with_dead_letters: bool) -> 
     except Unreachable:
         return Answer(status.node, status.client_address, silent=f"{visit.core.node} has no connection to it")
     except Refused as refused:
-        reason = _OUTDATED if refused.name == Error.UPGRADE_UNFINISHED else refused.detail or refused.message
-        return Answer(status.node, status.client_address, silent=reason)
+        return Answer(status.node, status.client_address, silent=refused.detail or refused.message)
     answer = Answer(status.node, status.client_address, report=node.report, shards=shards)
     answer.clock_ahead_ms = node.report.time_ms - (before_s + after_s) * 500
     answer.clock_error_ms = (after_s - before_s) * 500

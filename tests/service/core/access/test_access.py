@@ -27,7 +27,7 @@ from tallymq.service.core.simple.model import Message
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model.access import AccessKey, AuthMode, UserState
 from tallymq.txn.model.commands import RaiseVersion, UpdateGroup
-from tallymq.txn.model.types import GroupOptions
+from tallymq.txn.model.types import MACHINE_VERSION_MIN, STATE_MACHINE_VERSION, GroupOptions
 from tests.support.service.access import ANONYMOUS, ROOT, grants, new_key
 from tests.support.service.bootstrapped import add, join
 from tests.support.service.broker import OPTIONS, QueueSink, batches
@@ -399,7 +399,7 @@ async def test_a_node_is_healthy_only_once_its_policy_has_been_current(leader):
 
 
 @pytest.mark.parametrize(
-    ("answers", "expected"), [([None], None), ([None, 0], 0), ([0, 7, Refused(Error.OVERLOADED)], 7), (["released"], 0)]
+    ("answers", "expected"), [([None], None), ([None, 0], 0), ([0, 7, Refused(Error.OVERLOADED)], 7)]
 )
 async def test_without_a_metadata_leader_a_starting_node_asks_its_peers(leader, monkeypatch, answers, expected):
     parts, peers = leader.node.parts, {f"peer-{number}": answer for number, answer in enumerate(answers)}
@@ -412,7 +412,6 @@ async def test_without_a_metadata_leader_a_starting_node_asks_its_peers(leader, 
     parts.access.policy_keeper.stop()
     parts.access.authorizer.await_confirmation(lambda: False)
     leader.host.connected |= {*peers}
-    leader.host.rules |= {peer: 10 for peer in peers if peers[peer] == "released"}
     monkeypatch.setattr(parts.access.policy_keeper, "_rpc", SimpleNamespace(peers=peers.keys, call=call))
     await parts.access.policy_keeper._ask_peers()
     assert (await parts.access.policy_keeper.known_revision(), parts.access.authorizer.has_started()) == (
@@ -421,21 +420,20 @@ async def test_without_a_metadata_leader_a_starting_node_asks_its_peers(leader, 
     )
 
 
-async def test_a_node_that_would_ignore_grants_cannot_join(leader):
-    await add(leader)
-    leader.node.parts.access.authorizer.policy = Policy(revision=1)
-    with pytest.raises(Exception, match="users and grants"):
-        await join(leader)
-    assert (await join(leader, machine_version=12)).nodes
-
-
 @pytest.mark.parametrize("shard", [0, 1])
 async def test_a_node_cannot_join_a_cluster_whose_version_it_does_not_support(leader, shard):
     await add(leader)
     cluster = leader.node.parts.cluster
-    await cluster.require(cluster.shards[shard], RaiseVersion(12))
-    with pytest.raises(Exception, match="was upgraded"):
-        await join(leader, machine_version=11)
+    await cluster.require(cluster.shards[shard], RaiseVersion(STATE_MACHINE_VERSION))
+    with pytest.raises(Exception, match="too old for this cluster"):
+        await join(leader, machine_version=MACHINE_VERSION_MIN)
+
+
+async def test_only_a_node_of_the_last_release_or_a_later_one_can_join(leader):
+    await add(leader)
+    with pytest.raises(Exception, match="too old for this cluster"):
+        await join(leader, machine_version=MACHINE_VERSION_MIN - 1)
+    assert (await join(leader, machine_version=MACHINE_VERSION_MIN)).nodes
 
 
 async def test_a_node_reports_that_it_is_open_in_audit_only_mode(open_node):

@@ -13,7 +13,6 @@ from tallymq.service.core.admin.groups import readers
 from tallymq.service.core.consume import consumers
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.queries.topic_groups import groups_of
-from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.commands import (
     BeginReset,
     CommitOffset,
@@ -22,17 +21,15 @@ from tallymq.txn.model.commands import (
     LeasedRange,
     LeaveTopic,
     NegativeAcknowledge,
-    RaiseVersion,
 )
-from tallymq.txn.model.types import MACHINE_VERSION_18, MACHINE_VERSION_19, QueueTarget, Reset
+from tallymq.txn.model.types import QueueTarget, Reset
 from tallymq.txn.queries import lookup, quotas, resets
 from tests.support.instant_host import InstantShard
 from tests.support.operations import admin_of
 from tests.support.reference_counts import wrong_usage
-from tests.support.service.bootstrapped import MEMBERS, settle
 from tests.support.service.consuming import GROUP, LONG_MS, TOPIC, Subscriber, fetch, fetch_as_group, publish
 from tests.support.service.membership import refused
-from tests.support.service.running import SECONDS, batch, bodies, running
+from tests.support.service.running import SECONDS, batch, bodies
 from tests.support.waiting import until
 
 QUEUES = 4
@@ -68,7 +65,6 @@ async def leave_without_a_shard(node, route):
     """Begin a departure while another node leads one of the topic's shards, and does nothing. Return its queue."""
     cluster = node.node.parts.cluster
     late = [*route.queue_shards].index(max(route.queue_shards))
-    await require_version(cluster, cluster.metadata, MACHINE_VERSION_19)
     node.host.lead(route.queue_shards[late], "node-2")
     await cluster.require(cluster.metadata, LeaveTopic(GROUP, TOPIC))
     await until(lambda: queues_with_positions(node, route) == [late])
@@ -221,7 +217,6 @@ async def until_no_reset_is_pending(node):
 
 async def test_a_departure_ends_a_pending_reset(instant, route):
     cluster = instant.node.parts.cluster
-    await require_version(cluster, cluster.metadata, MACHINE_VERSION_19)
     await asyncio.gather(begin_reset(instant), cluster.metadata.propose(LeaveTopic(GROUP, TOPIC)))
     await until_no_reset_is_pending(instant)
     await until(lambda: queues_with_positions(instant, route) == [])
@@ -241,15 +236,3 @@ async def test_the_options_for_a_deleted_topic_can_be_removed(instant, route):
     await instant.admin.DeleteTopic(pb.DeleteTopicRequest(name=TOPIC), timeout=SECONDS)
     assert await leave(instant) == pb.LeaveTopicReply(was_member=True)
     assert not (await instant.admin.GetGroup(pb.GetGroupRequest(name=GROUP))).group.held_topics
-
-
-async def test_it_waits_for_the_end_of_a_held_upgrade(tmp_path):
-    async with running(tmp_path, instant=True, members=MEMBERS, hold_upgrades="true") as node:
-        await settle(node)
-        await node.host.shards[0].propose(RaiseVersion(MACHINE_VERSION_18))
-        await node.create_topic(queue_count=1)
-        await hold(node, TOPIC)
-        assert await refused(leave(node, dry_run=True)) == "UPGRADE_UNFINISHED"
-        assert await refused(leave(node)) == "UPGRADE_UNFINISHED"
-        await node.admin.FinishUpgrade(pb.FinishUpgradeRequest())
-        assert (await leave(node)).was_member

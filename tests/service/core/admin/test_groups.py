@@ -23,8 +23,7 @@ from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import Command, CommitOffset, DropGroup, EnsureQueue, PutGroup
 from tallymq.txn.model.outcomes import Result
-from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED
-from tallymq.txn.queries import cross_shard, lookup
+from tallymq.txn.queries import lookup
 from tests.support.operations import admin_of
 from tests.support.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
@@ -256,19 +255,6 @@ def propose_on_full_disk(plain: Propose, command: Command, bodies: Sequence[byte
     if isinstance(command, EnsureQueue | PutGroup):
         raise DiskFull
     return plain(command, bodies)
-
-
-async def test_a_node_that_is_down_does_not_block_a_deletion(leader: Running) -> None:
-    await leader.create_topic(TOPIC, QUEUES)
-    await publish_and_fail(leader)
-    shards = leader.host.shards.values()
-    await until(
-        lambda: all(cross_shard.recorded_version(shard.view) >= STATE_MACHINE_VERSION_RECORDED for shard in shards)
-    )
-    leader.host.connected -= {"node-3"}
-    leader.node.parts.cluster._reported_versions.clear()
-    await delete(leader)
-    assert held(leader) == [0] * QUEUES
 
 
 def on_shard(node: Running, shard: int, name: str = GROUP) -> bool:

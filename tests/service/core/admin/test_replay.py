@@ -1,6 +1,5 @@
 """Pauses, resets, searches and the expiry of groups on a node."""
 
-import grpc
 import pytest
 from structlog.testing import capture_logs
 
@@ -10,7 +9,7 @@ from tallymq.service.controllers import group_expiry
 from tallymq.service.core.consume import presence
 from tallymq.txn.queries import lookup
 from tests.support.service.consuming import Subscriber, publish
-from tests.support.service.running import SECONDS, error_info
+from tests.support.service.running import SECONDS
 from tests.support.waiting import until
 
 A, GROUP, TOPIC = admin_pb2, "bank-b", "transfers"
@@ -47,31 +46,6 @@ async def test_a_search_is_bounded_and_resumes(instant, monkeypatch):
     assert (pages, reply.next_offset, reply.end_offset) == ([b"a", b"bcde", b"fg"], 7, 7)
 
 
-async def test_a_repair_waits_for_the_end_of_an_upgrade_and_a_scan_does_not(instant, monkeypatch):
-    monkeypatch.setattr(instant.node.parts.cluster, "members_without_version", lambda *_: {"node-2"})
-    await instant.create_topic(queue_count=1)
-    await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP), timeout=SECONDS)
-    scanned = await instant.admin.ScanGroup(A.ScanGroupRequest(group=GROUP, topic=TOPIC), timeout=SECONDS)
-    request = A.RedeliverMessagesRequest(group=GROUP, topic=TOPIC, topic_id=scanned.topic_id, offsets=[0])
-    with pytest.raises(grpc.aio.AioRpcError) as refused:
-        await instant.admin.RedeliverMessages(request, timeout=SECONDS)
-    assert error_info(refused.value).reason == "UPGRADE_UNFINISHED"
-
-
-async def test_nothing_new_is_used_while_a_node_is_outdated(instant, monkeypatch):
-    monkeypatch.setattr(instant.node.parts.cluster, "members_without_version", lambda *_: {"node-2"})
-    await instant.create_topic(queue_count=1)
-    await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP), timeout=SECONDS)
-    fetch = messaging_pb2.FetchRequest(
-        consumer_group=GROUP, topic=TOPIC, consumer=1, start_at=messaging_pb2.START_AT_TIME, start_at_time_ms=1
-    )
-    reset = A.ResetGroupRequest(group=GROUP, topic=TOPIC, to=A.RESET_TO_LATEST)
-    for call in (update(instant, paused=True), instant.admin.ResetGroup(reset), instant.messaging.Fetch(fetch)):
-        with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await call
-        assert error_info(refused.value).reason == "UPGRADE_UNFINISHED"
-
-
 @pytest.mark.long
 async def test_only_a_group_without_consumers_expires(instant, monkeypatch):
     monkeypatch.setattr(group_options, "EXPIRES_AFTER_MS_MIN", 1)
@@ -105,19 +79,3 @@ async def test_only_a_group_without_consumers_expires(instant, monkeypatch):
     for call in (poll, *streams.values()):
         call.cancel()
     await until(lambda: groups() == {"paused", "plain"})
-
-
-@pytest.mark.sample(1, rest="long")
-@pytest.mark.parametrize("where", ["a = HEADER(b)", "a IN (1, 5L)"])
-async def test_a_filter_is_stored_only_once_every_node_can_compile_it(instant, monkeypatch, where):
-    await instant.create_topic(queue_count=1)
-    await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP), timeout=SECONDS)
-    fetch = messaging_pb2.FetchRequest(consumer_group=GROUP, topic=TOPIC, consumer=1, where=where)
-    with monkeypatch.context() as patch:
-        patch.setattr(instant.node.parts.cluster, "members_without_version", lambda _, v: {"old"} if v > 12 else set())
-        for call in (update(instant, topic=TOPIC, where=where), instant.messaging.Fetch(fetch)):
-            with pytest.raises(grpc.aio.AioRpcError) as refused:
-                await call
-            assert error_info(refused.value).reason == "UPGRADE_UNFINISHED"
-        await update(instant, topic=TOPIC, where="a5L IN ('5L', 'HEADER(b)')")
-    await update(instant, topic=TOPIC, where=where)

@@ -1,28 +1,36 @@
 """The setting `hold_upgrades` keeps a cluster on its state machine version until the operator finishes the upgrade."""
 
+import asyncio
+
 import pytest
-from grpc.aio import AioRpcError
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.controllers.versions import Versions
 from tallymq.service.core.admin.cluster.upgrades import FEATURES_BY_VERSION
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.upgrade import enable_in_order, enable_version, require_version
+from tallymq.service.core.member_versions import MemberVersions
+from tallymq.service.core.upgrade import enable_version, is_supported, require_version
 from tallymq.txn.model.commands import RaiseVersion
-from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12, MACHINE_VERSION_17
+from tallymq.txn.model.types import MACHINE_VERSION_MIN as EARLIER
+from tallymq.txn.model.types import REFUNDS_VERSION, TURNS_VERSION
 from tallymq.txn.model.types import STATE_MACHINE_VERSION as NEWEST
 from tallymq.txn.queries.cross_shard import recorded_version
+from tests.support.instant_host import InstantHost
 from tests.support.service.bootstrapped import MEMBERS, settle
 from tests.support.service.membership import refused
 from tests.support.service.running import running
+from tests.support.view import SortedView
 
-EARLIER = NEWEST - 1
+
+def held(folder, stored_version):
+    """Run the first of three members. Only this one holds upgrades."""
+    return running(folder, instant=True, members=MEMBERS, hold_upgrades="true", stored_version=stored_version)
 
 
 @pytest.fixture
 async def node(tmp_path):
-    """The first of three members of a new cluster. Only this one holds upgrades."""
-    async with running(tmp_path, instant=True, members=MEMBERS, hold_upgrades="true") as node:
+    """A node on data of the last release."""
+    async with held(tmp_path, EARLIER) as node:
         await settle(node)
         yield node
 
@@ -30,10 +38,6 @@ async def node(tmp_path):
 @pytest.fixture
 def cluster(node):
     return node.node.parts.cluster
-
-
-async def upgraded_from(node, version):
-    await node.host.shards[0].propose(RaiseVersion(version))
 
 
 async def versions_after_the_controller(cluster):
@@ -48,44 +52,56 @@ async def finish(node, **fields):
 
 
 def test_each_version_names_what_waits_for_it():
-    assert list(FEATURES_BY_VERSION) == list(range(MACHINE_VERSION_12, NEWEST + 1))
+    assert list(FEATURES_BY_VERSION) == list(range(EARLIER + 1, NEWEST + 1))
 
 
-async def test_a_new_cluster_begins_on_the_newest_version_whichever_call_comes_first(cluster):
-    await require_version(cluster, cluster.metadata, MACHINE_VERSION_11)
-    assert await versions_after_the_controller(cluster) == {NEWEST}
+async def test_a_new_cluster_begins_on_the_newest_version(tmp_path):
+    async with held(tmp_path, 0) as node:
+        assert await versions_after_the_controller(node.node.parts.cluster) == {NEWEST}
 
 
-async def test_a_new_cluster_with_an_older_node_begins_on_that_nodes_version(node, cluster):
-    node.host.rules["node-3"] = EARLIER
-    await require_version(cluster, cluster.metadata, MACHINE_VERSION_11)
-    assert await versions_after_the_controller(cluster) == {EARLIER}
+async def test_a_new_cluster_with_a_node_of_the_last_release_begins_on_that_nodes_version(tmp_path, monkeypatch):
+    monkeypatch.setattr(InstantHost, "machine_version_of", lambda _host, _node: EARLIER)
+    async with held(tmp_path, 0) as node:
+        assert await versions_after_the_controller(node.node.parts.cluster) == {EARLIER}
 
 
-async def test_a_node_with_an_empty_replica_of_the_metadata_does_not_take_the_cluster_for_new(cluster, monkeypatch):
-    monkeypatch.setattr(type(cluster.metadata), "is_leader", property(lambda shard: shard.number != 0), raising=False)
-    assert not await enable_version(cluster, cluster.shards[1], NEWEST)
+@pytest.mark.parametrize("stored", [REFUNDS_VERSION, TURNS_VERSION, EARLIER])
+async def test_older_data_gets_the_minimum_version_even_while_the_other_nodes_are_down(tmp_path, stored):
+    async with held(tmp_path, stored) as node:
+        assert await versions_after_the_controller(node.node.parts.cluster) == {EARLIER}
 
 
-@pytest.mark.parametrize("version", [14, EARLIER])
-async def test_the_other_shards_get_the_version_of_the_metadata_and_no_later_one(node, cluster, version):
-    await upgraded_from(node, version)
-    assert await versions_after_the_controller(cluster) == {version}
+async def test_a_shard_gets_the_minimum_version_ahead_of_its_first_command():
+    host = InstantHost("node-1", 2)
+    shard = host.shards[1]
+    versions = MemberVersions("node-1", host, host.shards.values, host.holds_upgrades)
+    for _ in range(2):
+        versions.raise_to_minimum(shard)
+    assert shard.commands == [RaiseVersion(EARLIER)]
+
+
+def empty_the_metadata(cluster):
+    """Make the local replica of the metadata that of a node which has just joined."""
+    cluster.metadata.view = SortedView()
+    cluster.metadata.leader = "node-2"
+
+
+async def test_a_node_with_an_empty_replica_of_the_metadata_does_not_take_the_cluster_for_new(cluster):
+    empty_the_metadata(cluster)
+    with pytest.raises(Refused, match="does not know the cluster's formats yet"):
+        await require_version(cluster, cluster.shards[1], NEWEST)
 
 
 @pytest.mark.parametrize("number", [0, 1])
-async def test_no_call_gets_past_the_hold(node, cluster, number):
-    await upgraded_from(node, MACHINE_VERSION_11)
+async def test_no_call_gets_past_the_hold(cluster, number):
     shard = cluster.shards[number]
-    assert not enable_in_order(cluster, shard, MACHINE_VERSION_12)
-    assert not cluster.members_support(shard, MACHINE_VERSION_12)
     with pytest.raises(Refused, match="The upgrade is held") as caught:
-        await require_version(cluster, shard, MACHINE_VERSION_12)
+        await require_version(cluster, shard, NEWEST)
     assert "tallymq cluster finish-upgrade" in caught.value.row.hint
 
 
 async def test_another_nodes_hold_counts_until_that_node_returns_without_it(node, cluster):
-    await upgraded_from(node, EARLIER)
     node.host.holding = {"node-3"}
     assert await versions_after_the_controller(cluster) == {EARLIER}
     node.host.holding = set()
@@ -98,18 +114,34 @@ async def test_another_nodes_hold_counts_until_that_node_returns_without_it(node
 async def test_a_joined_node_that_rebuilds_the_metadata_knows_the_hold_of_a_shards_members(node, cluster):
     node.host.holding = {"node-3"}
     cluster.metadata.voters = [cluster.node]
-    cluster.metadata.leader = "node-2"
+    empty_the_metadata(cluster)
     assert not await enable_version(cluster, cluster.shards[1], NEWEST)
 
 
-async def test_a_new_cluster_that_waits_for_a_node_reports_no_held_upgrade(cluster):
-    cluster.metadata.leader = "node-2"
-    with pytest.raises(Refused, match="does not know the cluster's formats yet"):
-        await require_version(cluster, cluster.shards[1], MACHINE_VERSION_11)
+async def test_a_member_that_goes_back_to_the_last_release_blocks_the_version(node, cluster):
+    node.host.holding = set()
+    assert is_supported(cluster, cluster.metadata, NEWEST)
+    node.host.connected -= {"node-2"}
+    assert is_supported(cluster, cluster.metadata, NEWEST), "a node that is down counts by its last report"
+    node.host.rules["node-2"] = EARLIER
+    node.host.connected |= {"node-2"}
+    with pytest.raises(Refused, match="node-2"):
+        await require_version(cluster, cluster.metadata, NEWEST)
+
+
+async def test_a_members_version_is_forgotten_on_its_removal(node, cluster):
+    node.host.holding = set()
+    assert is_supported(cluster, cluster.metadata, NEWEST)
+    node.host.connected -= {"node-2"}
+    for voters in (("node-1", "node-3"), ("node-1", "node-2", "node-3")):
+        for number, shard in node.host.shards.items():
+            shard.voters = voters
+            node.node.events.membership_changed(number)
+        await asyncio.sleep(0)
+    assert not is_supported(cluster, cluster.metadata, NEWEST)
 
 
 async def test_finishing_raises_all_shards_and_is_audited_once(node, cluster):
-    await upgraded_from(node, EARLIER)
     assert await finish(node, dry_run=True) == [FEATURES_BY_VERSION[NEWEST]]
     assert await versions_after_the_controller(cluster) == {EARLIER}
     assert await finish(node) == [FEATURES_BY_VERSION[NEWEST]]
@@ -119,27 +151,12 @@ async def test_finishing_raises_all_shards_and_is_audited_once(node, cluster):
     assert [record.action for record in records] == ["finish_upgrade"]
 
 
-async def test_a_held_upgrade_lists_unfinished_messages_but_retries_none(node):
-    await upgraded_from(node, MACHINE_VERSION_17)
-    await node.create_topic(queue_count=1)
-    await node.admin.PutGroup(pb.PutGroupRequest(name="bank"))
-
-    await node.admin.ListUnfinishedMessages(pb.ListUnfinishedMessagesRequest(group="bank"))
-    with pytest.raises(AioRpcError, match="The upgrade is held"):
-        await node.admin.RetryMessages(pb.RetryMessagesRequest(group="bank", topic="transfers"))
-
-    records = (await node.admin.ListAuditRecords(pb.ListAuditRecordsRequest())).records
-    assert "retry_messages" not in [record.action for record in records]
-
-
 async def test_finishing_is_refused_beside_an_older_node(node):
-    await upgraded_from(node, EARLIER)
     node.host.rules["node-3"] = EARLIER
     assert await refused(finish(node)) == "UPGRADE_UNFINISHED"
 
 
 async def test_finishing_is_refused_while_a_node_is_down_because_it_may_be_going_back(node):
-    await upgraded_from(node, EARLIER)
     assert await finish(node, dry_run=True)
     node.host.connected -= {"node-3"}
     assert await refused(finish(node)) == "UPGRADE_UNFINISHED"

@@ -14,7 +14,7 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.access import audit as listing
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.audit import denials, outbox
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant
 from tallymq.txn.model.commands import ChangeGrants, CreateTopic, Decide, RecordAudit, SetAuthMode
 from tests.service.core.identity.support import Users
@@ -127,18 +127,28 @@ async def test_without_a_leader_of_shard_0_a_decision_is_logged_and_stored_later
     assert [(each.action, each.result) for each in await flushed(instant)] == [("decide_transaction", "OK")]
 
 
-async def test_during_an_upgrade_records_wait_in_a_bounded_queue(instant, monkeypatch):
+def refuse_records(node, monkeypatch):
+    """Leave the disk without room for audit records."""
+    shard = node.host.shards[0]
+
+    def propose(command, bodies=(), propose=shard.propose):
+        if isinstance(command, RecordAudit):
+            raise Refused(Error.DISK_FULL)
+        return propose(command, bodies)
+
+    monkeypatch.setattr(shard, "propose", propose)
+
+
+async def test_on_a_full_disk_records_wait_in_a_bounded_queue(instant, monkeypatch):
     monkeypatch.setattr(outbox, "QUEUED_MAX", 2)
     monkeypatch.setattr(outbox, "RETRY_S_MAX", 0.01)
-    outdated = {"node-2"}
-    monkeypatch.setattr(instant.node.parts.cluster, "members_without_version", lambda *_: outdated)
-    with capture_logs() as lines:
+    with monkeypatch.context() as patch, capture_logs() as lines:
+        refuse_records(instant, patch)
         for name in "abc":
             await instant.create_topic(name)
     logged = [(each["resource"], each["result"]) for each in lines if each["event"] == "audit"]
     assert logged == [(name, result) for name in "abc" for result in ("STARTED", "OK")]
     assert not any(isinstance(each, RecordAudit) for each in instant.host.shards[0].commands)
-    outdated.clear()
     found = [(each.action, each.resource, each.count) for each in await flushed(instant)]
     assert found == [("create_topic", "a", 1), ("create_topic", "b", 1), ("drop_records", "", 1)]
 
@@ -147,7 +157,7 @@ async def test_a_record_that_cannot_be_stored_is_logged_at_any_log_level(instant
     usual = structlog.get_config()["wrapper_class"]
     request.addfinalizer(lambda: structlog.configure(wrapper_class=usual))
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
-    monkeypatch.setattr(instant.node.parts.cluster, "members_without_version", lambda *_: {"node-2"})
+    refuse_records(instant, monkeypatch)
     with capture_logs() as lines:
         await instant.create_topic("a")
     assert [(each["resource"], each["result"]) for each in lines if each["event"] == "audit"] == [("a", "STARTED")]

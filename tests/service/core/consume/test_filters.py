@@ -1,6 +1,7 @@
 """Group filters and broadcast reads on one node, through the native and the simple API."""
 
 import asyncio
+from contextlib import asynccontextmanager
 
 import grpc
 import pytest
@@ -9,8 +10,7 @@ from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.broker_logic import scanning
 from tallymq.service.core.consume import consumers, delivery, filter_claims, filter_holds
-from tallymq.txn.model.commands import RaiseVersion
-from tallymq.txn.model.types import MACHINE_VERSION_19
+from tallymq.txn.model.types import DEPARTURES_VERSION
 from tallymq.txn.queries import lookup
 from tests.service.core.simple.calls import ack, create_topic, message, receive, receive_all, send
 from tests.support.service.bootstrapped import MEMBERS, settle
@@ -225,9 +225,10 @@ async def test_a_filter_from_a_held_upgrade_is_an_operators_until_a_consumer_sta
     tmp_path, monkeypatch, is_stated
 ):
     monkeypatch.setattr(filter_claims, "HOLD_S", 0.02)
-    async with running(tmp_path, instant=True, members=MEMBERS, hold_upgrades="true") as node:
+    async with running(
+        tmp_path, instant=True, members=MEMBERS, hold_upgrades="true", stored_version=DEPARTURES_VERSION
+    ) as node:
         await settle(node)
-        await node.host.shards[0].propose(RaiseVersion(MACHINE_VERSION_19))
         await create_topic(node.admin, queue_count=2)
         await (receive(node.simple, tags="b") if is_stated else set_filter(node, "b"))
         await publish(node, "ab")
@@ -260,13 +261,15 @@ async def test_a_poller_that_has_stopped_does_not_recreate_its_deleted_group(nod
 
 
 async def test_a_filter_whose_topic_is_deleted_during_its_claim_creates_no_group(node, monkeypatch):
-    require_version = filter_claims.require_version
+    changing = filter_claims.FilterClaims.changing
 
+    @asynccontextmanager
     async def delete_topic_meanwhile(*arguments):
         await node.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name="orders"), timeout=SECONDS)
-        await require_version(*arguments)
+        async with changing(*arguments):
+            yield
 
-    monkeypatch.setattr(filter_claims, "require_version", delete_topic_meanwhile)
+    monkeypatch.setattr(filter_claims.FilterClaims, "changing", delete_topic_meanwhile)
     assert await failure(receive(node.simple, tags="a")) == "UNKNOWN_TOPIC"
     listed = await node.admin.ListGroups(admin_pb2.ListGroupsRequest(), timeout=SECONDS)
     assert not listed.groups

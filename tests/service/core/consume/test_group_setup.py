@@ -90,7 +90,7 @@ async def test_a_fetch_that_does_not_wait_fixes_the_position_on_every_queue(inst
 
 async def test_topic_policies_reach_every_shard_and_outlast_the_groups_settings(node):
     reply = await put(node, topic=TOPIC, settings={"attempts_max": 2})
-    assert (reply.group.settings.attempts_max, reply.group_wide) == (2, False)
+    assert reply.group.settings.attempts_max == 2
     await put(node, topic="mail", settings={"attempts_max": 5})
     await put(node, settings={"attempts_max": 9, "lease_ms": 5_000})
     await until(lambda: policies(node) == {(("mail", 5), (TOPIC, 2))})

@@ -8,7 +8,6 @@ import pytest
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.fronts.grpc import calls
 from tallymq.txn.model.commands import Lease
-from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 from tests.support.service.consuming import (
     GROUP,
@@ -113,36 +112,6 @@ async def test_a_message_that_cannot_be_read_is_not_refunded_forever(instant):
     expire_leases(instant, shard)
     await until(lambda: lookup.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9))
     consumer.stream.cancel()
-
-
-async def test_nothing_new_is_proposed_until_every_node_supports_it(leader):
-    leader.host.rules["node-3"] = 10
-    shard = await one_queue(leader)
-    join = messaging_pb2.JoinGroupRequest(
-        consumer_group=GROUP, topic=TOPIC, shard=shard.number, start_at=messaging_pb2.START_AT_LATEST
-    )
-    await publish(leader, "before")
-    await leader.messaging.JoinGroup(join, timeout=SECONDS)
-    await publish(leader, "after")
-    put = admin_pb2.PutGroupRequest(name=GROUP, topic=TOPIC, settings={"attempts_max": 7, "backoff_ms_min": 1})
-    assert (await leader.admin.PutGroup(put)).group_wide
-    assert lookup.group(leader.host.shards[0].view, GROUP).attempts_max == 7
-    (delivery,) = await fetched(leader, refund_expired=True, lease_ms=LONG_MS, start_at=messaging_pb2.START_AT_LATEST)
-    assert await release(leader, delivery) == [messaging_pb2.LEASE_RESULT_OK]
-    (again,) = await fetched(leader, refund_expired=True, lease_ms=LONG_MS)
-    assert (texts_of([again]), again.attempt, again.suspect) == (["after"], 2, False)
-    await begin_attempt(leader, again)
-    assert machine_version(command for each in leader.host.shards.values() for command in each.commands) <= 10
-
-
-async def test_refunds_stay_in_force_while_a_node_is_down(leader):
-    await one_queue(leader)
-    await publish(leader, "a")
-    (delivery,) = await fetched(leader, refund_expired=True, lease_ms=LONG_MS)
-    leader.host.connected -= {"node-3"}
-    leader.node.parts.cluster._reported_versions.clear()
-    await release(leader, delivery)
-    assert [each.attempt for each in await fetched(leader)] == [1]
 
 
 async def test_a_half_closed_subscription_is_sent_what_was_being_leased(instant):

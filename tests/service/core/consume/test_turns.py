@@ -1,7 +1,5 @@
 """No queue and no key waits for the end of another's backlog."""
 
-from tallymq.service.core.upgrade import require_version
-from tallymq.txn.model.types import MACHINE_VERSION_18
 from tests.service.core.simple.calls import ack, create_topic, message, receive_all, send
 from tests.support.service.consuming import fetched, publish
 
@@ -19,9 +17,6 @@ async def test_groups_that_fetch_alternately_each_reach_every_queue(instant):
 
 async def test_a_quiet_key_passes_a_busy_one_in_a_group_with_a_filter(instant):
     await create_topic(instant.admin, queue_count=1, ordered=True)
-    cluster = instant.node.parts.cluster
-    for shard in cluster.led():
-        await require_version(cluster, shard, MACHINE_VERSION_18)
     for _ in range(2):
         await send(instant.simple, *[message(key="busy", tag="wanted")] * 1_000)
     await send(instant.simple, message(key="quiet", tag="wanted"))

@@ -19,7 +19,7 @@ from tests.support.waiting import until
 IDEMPOTENT, OTHER = BY_NAME["release"], BY_NAME["fetch"]
 
 
-def route(method, *answers, shard=1, outdated="", peers=("a",), leaders=None, local=None, changed=None):
+def route(method, *answers, shard=1, peers=("a",), leaders=None, local=None, changed=None):
     """Return the nodes that get asked, and a call to the leader `a` whose attempts end with `answers`.
 
     With `local`, the call starts on a node of that name, which knows no leader. The cluster then has three nodes.
@@ -43,7 +43,6 @@ def route(method, *answers, shard=1, outdated="", peers=("a",), leaders=None, lo
         leader_changed=changed or Signal(),
         cut_off_shards=lambda _: [],
         is_enough=lambda count: count > 0,
-        is_outdated=outdated.__eq__,
         redirected=lambda *_: None,
     )
     rpc = SimpleNamespace(call=call, peers=lambda: peers)
@@ -117,13 +116,6 @@ async def test_retrying_ends_at_the_deadline_without_naming_another_address(erro
     with deadline(0.1), pytest.raises(Refused, match="NOT_LEADER") as caught:
         await route(IDEMPOTENT, error)[1]
     assert caught.value.leader_address == ""
-
-
-async def test_a_node_that_would_ignore_the_call_is_not_asked():
-    asked, call = route(IDEMPOTENT, "done", outdated="a")
-    with pytest.raises(Refused, match="UPGRADE_UNFINISHED"):
-        await call
-    assert asked == []
 
 
 @pytest.fixture

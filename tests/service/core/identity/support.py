@@ -11,7 +11,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.identity.authenticator import Caller
-from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant
 from tallymq.txn.model.commands import AddKey, ChangeGrants, DeleteKey, SetAuthMode
 from tests.support.service.running import Running
@@ -47,7 +46,6 @@ class Users:
 
     async def _require(self, command) -> None:
         cluster = self.node.node.parts.cluster
-        await require_version(cluster, cluster.metadata)
         await cluster.require(cluster.metadata, command)
 
 

@@ -95,16 +95,14 @@ async def test_the_timeline_of_a_message_says_that_it_waits_for_another_of_its_k
     assert events[-1].text == "waits for another message of its key"
 
 
-async def test_a_consumer_gets_several_messages_of_a_key_once_all_members_support_it(tmp_path: Path) -> None:
+async def test_a_consumer_gets_several_messages_of_a_key(tmp_path: Path) -> None:
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         node.host.connected |= {"node-2", "node-3"}
-        node.host.rules["node-2"] = 6
         await make_ordered_topic(node)
         (key,) = keys_of_queue(0, 1)
         await node.messaging.Publish(M.PublishRequest(batches=[batch("rows", keyed(*[key] * 4))]), timeout=SECONDS)
         fetch = M.FetchRequest(consumer_group="bank-b", topic="rows", consumer=1, key_records_max=2)
-        for machine_version, offsets in ((6, [0]), (7, [1, 2])):
-            node.host.rules["node-2"] = machine_version
+        for offsets in ([0, 1], [2, 3]):
             deliveries = (await node.messaging.Fetch(fetch, timeout=SECONDS)).deliveries
             assert [each.first_offset + number for each in deliveries for number in range(each.count)] == offsets
             ranges = [
@@ -116,29 +114,13 @@ async def test_a_consumer_gets_several_messages_of_a_key_once_all_members_suppor
             )
 
 
-@pytest.mark.sample(1, rest="long")
-@pytest.mark.parametrize(("is_first_release", "counts"), [(True, {0: 3, 1: 1}), (False, {0: 3, 1: 3})])
-async def test_the_first_releases_sdk_gets_one_message_of_a_key_at_a_time_from_an_added_queue(
-    instant: Running, is_first_release: bool, counts: dict[int, int]
-) -> None:
-    settings = admin_pb2.TopicSettings(order=admin_pb2.TOPIC_ORDER_KEY)
-    create = admin_pb2.CreateTopicRequest(name="rows", queue_count=1, settings=settings)
-    await instant.admin.CreateTopic(create, timeout=SECONDS)
-    await instant.admin.UpdateTopic(admin_pb2.UpdateTopicRequest(name="rows", queue_count=QUEUES), timeout=SECONDS)
-    for queue in counts:
-        records = keyed(*keys_of_queue(queue, 1) * 3)
-        await instant.messaging.Publish(M.PublishRequest(batches=[batch("rows", records)]), timeout=SECONDS)
+async def test_a_client_that_is_too_old_to_keep_the_order_of_keys_is_refused(instant: Running) -> None:
+    await make_ordered_topic(instant)
     start = M.SubscribeStart(consumer_group="bank-b", topic="rows", consumer=1, key_records_max=16)
-    start.accepts_more_deliveries = not is_first_release
     stream = instant.messaging.Subscribe(timeout=SECONDS)
     await stream.write(M.SubscribeRequest(start=start))
-    await stream.write(M.SubscribeRequest(credit=M.Credit(records=100, record_bytes=1 << 30)))
-    deliveries = []
-    while len(deliveries) < len(counts):
-        reply = await stream.read()
-        deliveries += [reply.delivery, *reply.more_deliveries]
-    stream.cancel()
-    assert {each.queue: each.count for each in deliveries} == counts
+    with pytest.raises(grpc.aio.AioRpcError, match="library is too old"):
+        await stream.read()
 
 
 @pytest.mark.long

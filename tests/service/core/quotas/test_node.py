@@ -17,7 +17,6 @@ from tallymq.service.core.quotas import charges, storage
 from tallymq.txn.model.commands import Decide, Decision, DeleteGroup, Prepare, StoreCopies
 from tallymq.txn.model.mirror import Copy, Origin
 from tallymq.txn.model.types import Batch, Identity, Participant
-from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import quotas as quota_queries
 from tests.support.operations import admin_of
 from tests.support.service.bootstrapped import MEMBERS
@@ -186,19 +185,15 @@ async def test_a_mirror_stores_nothing_beyond_the_quota(instant, acme):
         cluster.propose(cluster.shard_of_queue(topic, 0), command, [bytes(200)])
 
 
-async def test_a_shard_counts_what_it_had_once_every_node_can(tmp_path, monkeypatch):
+async def test_a_shard_counts_what_it_had_before_the_first_tenant(tmp_path, monkeypatch):
     monkeypatch.setattr(exchange, "INTERVAL_MS", 10)
     monkeypatch.setattr(exchange, "COUNTED_AT_ONCE", 1)
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         node.host.connected |= {"node-2", "node-3"}
-        node.host.rules["node-2"] = 11
         await node.create_topic("acme/t", 1)
-        await admin_of(node.node.parts.broker).tenants.create_tenant(SYSTEM, "acme", {})
         for _ in range(3):
             await prepare(node, BOB, 100)
-        await until(lambda: usage(node).in_doubt == 300)
-        assert max(machine_version(shard.commands) for shard in node.host.shards.values()) == 11
-        node.host.rules["node-2"] = 12
+        await admin_of(node.node.parts.broker).tenants.create_tenant(SYSTEM, "acme", {})
         await measured(node, 1_500, 1_500)
 
 

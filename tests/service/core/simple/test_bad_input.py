@@ -35,7 +35,6 @@ from tests.service.core.simple.calls import (
     rollback,
     send,
 )
-from tests.support.service.bootstrapped import MEMBERS, settle
 from tests.support.service.running import running
 from tests.support.waiting import until
 
@@ -197,18 +196,3 @@ async def test_long_polls_and_check_streams_are_limited(tmp_path):
             assert await failure(call) == ("TOO_MANY_STREAMS", True)
         assert stream.cancel()
         assert poll.cancel()
-
-
-async def test_a_request_id_is_rejected_until_all_nodes_support_it(tmp_path, monkeypatch):
-    async with running(tmp_path, instant=True, members=MEMBERS) as node:
-        await settle(node)
-        with monkeypatch.context() as patch:
-            patch.setattr(node.host, "machine_version_of", lambda _node: 10)
-            await create_topic(node.admin)
-            cases = [
-                ("UPGRADE_UNFINISHED", partial(call, node.simple, message(), request_id="r"))
-                for call in (send, prepare)
-            ]
-            await rejected(node, cases)
-            await send(node.simple, message())
-        assert not (await send(node.simple, message(), request_id="r")).duplicate

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import grpc
@@ -145,20 +144,6 @@ async def test_an_unknown_shard_or_too_many_participants_are_rejected(node: Runn
     assert node.state() == before
 
 
-async def test_it_is_refused_while_a_member_may_be_of_a_version_that_does_not_know_it(tmp_path: Path) -> None:
-    async with running(tmp_path, instant=True, members=MEMBERS) as first:
-        first.host.rules["node-2"] = 5
-        first.host.connected |= {"node-2", "node-3"}
-        transaction = Transaction(first, await first.create_topic())
-        for call in (transaction.take_part, transaction.coordinate):
-            with pytest.raises(grpc.aio.AioRpcError) as refused:
-                await call()
-            assert error_info(refused.value).reason == "JOINT_UNSUPPORTED"
-        assert cross_shard.recorded_version(transaction.view(HOME)) == 0
-        first.host.rules["node-2"] = 6
-        assert (await transaction.coordinate()).joint
-
-
 async def test_a_node_that_does_not_lead_and_has_lost_a_member_lets_the_caller_retry(tmp_path: Path) -> None:
     async with running(tmp_path, instant=True, members=MEMBERS) as first:
         transaction = Transaction(first, await first.create_topic())
@@ -169,11 +154,9 @@ async def test_a_node_that_does_not_lead_and_has_lost_a_member_lets_the_caller_r
         assert error_info(refused.value).reason == "NOT_LEADER"
 
 
-async def test_once_all_members_support_it_a_down_node_does_not_block_it(leader: Running) -> None:
-    """This holds even if the leader has restarted since, and has heard nothing from its peers."""
+async def test_a_down_node_does_not_block_it(leader: Running) -> None:
     transaction = Transaction(leader, await leader.create_topic())
     leader.host.connected -= {"node-2", "node-3"}
-    leader.node.parts.cluster._reported_versions.clear()
     part = await transaction.take_part()
     whole = await transaction.coordinate(*part.batches)
     await commit(leader, handle(whole.batches[0], 2))
@@ -181,54 +164,12 @@ async def test_once_all_members_support_it_a_down_node_does_not_block_it(leader:
     assert transaction.visible() == [2, 2]
 
 
-@pytest.fixture
-async def unwritten(tmp_path: Path) -> AsyncIterator[Running]:
-    """Like `leader`, but the members' state machine version is not stored, and will not be."""
-    async with running(tmp_path, instant=True, members=MEMBERS) as node:
-        node.node.parts.shards.resolvers.stop()
-        node.host.connected |= {"node-2", "node-3"}
-        yield node
-
-
-async def test_a_member_that_returns_with_an_earlier_version_counts_as_unsupported(unwritten: Running) -> None:
-    unwritten.host.rules["node-2"] = 10
-    first, transaction = unwritten, Transaction(unwritten, await unwritten.create_topic())
-    assert (await transaction.coordinate()).joint
-    # A node that is down blocks nothing.
-    first.host.connected -= {"node-2"}
-    first.host.rules["node-2"] = 0
-    assert (await transaction.take_part()).joint
-    first.host.connected |= {"node-2"}
-    for told in (5, 0):
-        first.host.rules["node-2"] = told
-        with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await first.messaging.Prepare(cross_shard_frame(transaction, 3 + told), timeout=SECONDS)
-        assert error_info(refused.value).reason == "JOINT_UNSUPPORTED"
-
-
-async def test_a_members_reported_version_is_forgotten_on_removal(unwritten: Running) -> None:
-    unwritten.host.rules["node-2"] = 10
-    first, transaction = unwritten, Transaction(unwritten, await unwritten.create_topic())
-    assert (await transaction.coordinate()).joint
-    first.host.connected -= {"node-2"}
-    first.host.rules["node-2"] = 0
-    members = {number: shard.voters for number, shard in first.host.shards.items()}
-    for nodes in ({number: tuple(set(voters) - {"node-2"}) for number, voters in members.items()}, members):
-        for number, shard in first.host.shards.items():
-            shard.voters = nodes[number]
-            first.node.events.membership_changed(number)
-        await asyncio.sleep(0)
-    with pytest.raises(grpc.aio.AioRpcError) as refused:
-        await transaction.take_part()
-    assert error_info(refused.value).reason == "JOINT_UNSUPPORTED"
-
-
 async def test_members_are_checked_once_however_many_shards_differ(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster, looks = instant.node.parts.cluster, []
     held = cluster.held
-    monkeypatch.setattr(cluster, "held", lambda: looks.append(1) or held())
+    monkeypatch.setattr(cluster.versions, "_held", lambda: looks.append(1) or held())
     for looked in (1, 2):
         for number in cluster.shards:
             instant.node.events.membership_changed(number)

@@ -10,7 +10,6 @@ from tallymq import AsyncTally
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
-from tallymq.service.core.errors import Error, Refused
 from tallymq.service.features.mqtt import publisher, reservations
 from tallymq.service.features.mqtt.admin import MqttAdmin
 from tallymq.service.features.mqtt.front.reasons import Reason
@@ -97,20 +96,6 @@ async def test_a_new_leader_holds_reads_for_the_publishes_that_its_predecessor_k
     assert not (await asyncio.wait([read], timeout=0.01))[0]
     await store.confirm_retained(SYSTEM, RetainMqttMessage("t", "t/a", b"new", 0), 1)
     assert [each.message for _, each in await read] == [b"new"]
-
-
-async def test_messages_are_retained_through_a_leader_of_the_second_release(world, monkeypatch):
-    on_store = publisher.on_store
-
-    async def released(core, function, *arguments):
-        if function is not MqttStore.retain:
-            raise Refused(Error.UPGRADE_UNFINISHED)
-        await on_store(core, function, *arguments)
-
-    monkeypatch.setattr(publisher, "on_store", released)
-    listener = await world.subscriber("t/a")
-    assert await (await world.connect()).publish("t/a", b"on", retain=True) == 0
-    assert await listener.payloads(1) == await (await world.subscriber("t/a")).payloads(1) == [b"on"]
 
 
 async def test_a_full_tenant_stores_no_more_but_still_consumes_and_deletes(world, key):

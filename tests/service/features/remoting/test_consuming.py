@@ -11,9 +11,7 @@ from tallymq import AsyncTally
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.resets import ResetRequest
-from tallymq.service.core import upgrade
 from tallymq.service.core.access.authorizer import SYSTEM
-from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.features.remoting import members, model
 from tallymq.service.features.remoting.front.codes import Code, Reply
@@ -61,22 +59,6 @@ async def test_a_consumer_beyond_the_end_of_a_recreated_topic_begins_anew(client
     await client.beat()
     moved = await client.pull(1_000)
     assert (moved.code, moved.fields["nextBeginOffset"]) == (Reply.OFFSET_MOVED, "0")
-
-
-async def test_no_command_is_proposed_until_every_node_supports_it(node, client, monkeypatch):
-    monkeypatch.setattr(Cluster, "members_without_version", lambda *_: {"node-2"})
-    monkeypatch.setattr(upgrade, "recorded_version", lambda _: 11)
-    await client.fill(b"a")
-    (message,) = await client.read(where="")
-    await client.beat()
-    before = node.state()
-    replies = [
-        await client.pull(),
-        await client.send_back(message),
-        await client.on_queue(Code.COMMIT_OFFSET, commitOffset=1),
-    ]
-    assert {(each.code, "UPGRADE_UNFINISHED" in each.remark) for each in replies} == {(Reply.NOT_SUPPORTED, True)}
-    assert node.state() == before
 
 
 async def test_a_reply_ends_before_decompressed_bodies_overflow_the_clients_frame(node, client):

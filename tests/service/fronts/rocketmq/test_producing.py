@@ -14,12 +14,8 @@ from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.fronts.rocketmq.messages import BODY_BYTES_MAX, PROPERTIES_MAX, timestamp
 from tallymq.service.fronts.rocketmq.service import NOT_SERVED
-from tallymq.txn.model.types import MACHINE_VERSION_11
-from tallymq.txn.queries.cross_shard import recorded_version
 from tests.service.fronts.rocketmq.support import ENDPOINTS, Client, half, message, named, next_check
-from tests.support.instant_host import InstantHost
-from tests.support.service.bootstrapped import MEMBERS, settle
-from tests.support.service.running import SECONDS, error_info, running
+from tests.support.service.running import SECONDS, error_info
 from tests.support.waiting import until
 
 IN_AN_HOUR = timestamp(int(time.time() + 3_600) * 1_000)
@@ -196,22 +192,6 @@ async def test_a_client_that_names_its_group_cannot_use_a_reserved_one(node):
         with pytest.raises(grpc.aio.AioRpcError) as raised:
             await asyncio.wait_for(call, SECONDS)
         assert error_info(raised.value).reason == "ILLEGAL_NAME"
-
-
-async def test_no_new_command_is_proposed_until_all_nodes_support_it(tmp_path, monkeypatch):
-    monkeypatch.setattr(InstantHost, "machine_version_of", lambda _host, _node: 10)
-    async with running(tmp_path, instant=True, members=MEMBERS) as node:
-        await settle(node)
-        await node.create_topic("orders")
-        await node.node.parts.core.simple.send(Principal(), [Message("orders", b"old")])
-        client = Client(node.channel)
-        for each in (message(), half()):
-            assert "UPGRADE_UNFINISHED" in (await client.send(each)).status.message
-        assert [each.body for each in await client.receive()] == [b"old"]
-        assert all(recorded_version(each.view) < MACHINE_VERSION_11 for each in node.host.shards.values())
-        monkeypatch.undo()
-        await client.store(message(body=b"new"))
-        assert [each.body for each in await client.receive()] == [b"new"]
 
 
 async def test_a_draining_node_ends_the_telemetry_stream(node, client):

@@ -3,7 +3,7 @@
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION, MACHINE_VERSION_19
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION
 from tests.simulator.swarm.actions.client import Client, action
 from tests.simulator.swarm.deliveries import FILTERED
 
@@ -77,8 +77,6 @@ async def leave_topic(client: Client) -> None:
 @action("departures", 0.7, c.LeaveTopic, c.CopyDeparture)
 async def leave_and_return(client: Client) -> None:
     """Skip the check for consumers, as if they had returned just after it."""
-    cluster = client.parts.cluster
-    await require_version(cluster, cluster.metadata, MACHINE_VERSION_19)
     await client.propose(c.LeaveTopic(client.group(), client.source()))
 
 

@@ -117,7 +117,7 @@ async def _operations(visit: Visit) -> list[pb.Operation] | None:
 
 
 async def _show(visit: Visit) -> View:
-    found, operations = await asyncio.gather(survey(visit, judges_nodes=True), _operations(visit))
+    found, operations = await asyncio.gather(survey(visit), _operations(visit))
     first = visit.number("first")
     running = {each.operation: (each, picture_of(each, found)) for each in operations or () if each.stage in UNENDED}
     shown = {

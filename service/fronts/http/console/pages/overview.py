@@ -103,7 +103,7 @@ async def _overview(visit: Visit) -> View:
         return View("no_cluster_access.html", {"title": "Overview"})
     if (minutes := visit.number("minutes")) not in (0, *SPANS_MINUTES):
         raise invalid(f"Minutes: choose one of {', '.join(map(str, SPANS_MINUTES))}.")
-    newest, nodes = (now_ms() - SETTLE_MS) // INTERVAL_MS, await survey(visit, judges_nodes=True)
+    newest, nodes = (now_ms() - SETTLE_MS) // INTERVAL_MS, await survey(visit)
     rates, history = await asyncio.gather(get_rates(visit, nodes), get_history(visit, nodes))
     dead_letters = Counter[str]()
     for (group, _), count in rates.dead_letters.items():

@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from tallymq._base.formats import size_text
 from tallymq.proto import admin_pb2 as pb
-from tallymq.service.core.errors import Error, ignoring
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.pages.topics import size_or_off
 from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, url
@@ -101,21 +100,14 @@ async def _change_defaults(kind: str, back: str, visit: Visit) -> Done:
     return Done(url(back), "The default quotas are stored.")
 
 
-async def _tenant_defaults(visit: Visit) -> pb.Quotas:
-    with ignoring(Error.UPGRADE_UNFINISHED):
-        return await _defaults("tenant", visit)
-    # While the leader is of an older release, there are none.
-    return pb.Quotas()
-
-
 async def _ask_create(visit: Visit) -> Prompt:
     plan = ["The tenant owns the topics, groups and users whose names begin with its name and a slash.", _EMPTY]
-    fields = [Field("name", "Name", required=True), *_fields(await _tenant_defaults(visit))]
+    fields = [Field("name", "Name", required=True), *_fields(await _defaults("tenant", visit))]
     return Prompt("Create a tenant", "Create tenant", url("quotas"), plan, fields)
 
 
 async def _create(visit: Visit) -> Done:
-    request = pb.CreateTenantRequest(name=visit.text("name"), quotas=_changes(visit, await _tenant_defaults(visit)))
+    request = pb.CreateTenantRequest(name=visit.text("name"), quotas=_changes(visit, await _defaults("tenant", visit)))
     await visit.admin.create_tenant(request, visit.principal)
     return Done(url("tenant", name=request.name), f"Tenant {request.name} is ready.")
 
