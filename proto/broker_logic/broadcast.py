@@ -56,6 +56,8 @@ class ReadOptions(Struct, frozen=True):
     wait_ms: int = 0
     start_at_ms: int = 0
     """If set, it starts at the first message visible since this time instead."""
+    may_skip: bool = False
+    """Whether the caller may drop messages of the page. Retention then counts none of them as read."""
 
 
 class Page(Struct):

@@ -79,6 +79,8 @@ class QueueReads:
         reader = ShardReader(led.view, led.read, options, topic_id, matcher)
         for _ in reader.read(offsets):
             await self._cluster.query_slice.pause()
+        if options.may_skip:
+            return reader.page
         if matcher is not None:
             self._cluster.read_marks.note_filtered(topic_id, reader.page.deliveries)
             return reader.page

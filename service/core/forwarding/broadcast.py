@@ -134,7 +134,7 @@ class _Round:
 
     async def _has_news(self, shard: int, wait_s: float) -> bool:
         place = (self._topic.name, self._topic.topic_id, shard, self._offsets[shard], int(wait_s * 1_000))
-        is_unfiltered = matcher_of(self._options.filter) is None
+        is_unfiltered = matcher_of(self._options.filter) is None and not self._options.may_skip
         try:
             with deadline(wait_s + ANSWER_S):
                 async with asyncio.timeout(wait_s + ANSWER_S):

@@ -129,7 +129,8 @@ class Catalog:
         topic = await forwarding.topic(principal, place.topic)
         if topic.topic_id != place.topic_id:
             return []
-        shard, options = topic.queue_shards[place.queue], ReadOptions(place.topic, records_max=1)
+        shard = topic.queue_shards[place.queue]
+        options = ReadOptions(place.topic, records_max=1, may_skip=True)
         page = await forwarding.call(
             QueueReads.read_queues, principal, options, topic.topic_id, shard, {place.queue: place.offset}
         )

@@ -191,6 +191,7 @@ class Feeds:
             records_max=PAGE_RECORDS_MAX,
             record_bytes_max=PAGE_BYTES_MAX,
             wait_ms=WAIT_MS if scan.is_at_end else 0,
+            may_skip=not self._covers_topic(scan, feed.topic),
         )
         try:
             return await self._core.broadcasts.read(reader.subscriber.principal, options)
@@ -198,6 +199,19 @@ class Feeds:
             if not refused.row.retryable and refused.name not in GONE and reader.scan is scan:
                 reader.subscriber.fail(refused)
             return None
+
+    def _covers_topic(self, scan: _Scan, topic: str) -> bool:
+        """Return whether one subscription takes every message of a topic from the scan's position on."""
+        level = topic.rpartition("/")[2]
+        # Every name begins with the topic's level, except in the catch-all.
+        return level != self._catalog.catch_all and any(
+            each.options.filter.endswith("#") and _has_reached(scan.position, reader.start, each.starts[topic])
+            for reader, each in scan.tree.match(level)
+        )
+
+
+def _has_reached(position: Position, *starts: Position) -> bool:
+    return _combined(max, [position, *starts]).offsets == position.offsets
 
 
 def earliest(positions: list[Position]) -> Position:

@@ -9,6 +9,8 @@ from tallymq.service.core import read_marks
 from tallymq.service.core.read_marks import PAUSE_MS_MAX, STEADY_MS, QueueId, ReadMarks
 from tallymq.txn.queries import lookup
 from tests.support.cli.answers import NOW_MS, well
+from tests.support.ports import free_port
+from tests.support.service.mqtt import World
 from tests.support.service.retention import SECONDS, TOPIC, first_offset, made, publish
 from tests.support.service.running import running
 from tests.support.waiting import until
@@ -17,9 +19,9 @@ DAY_MS = 86_400_000
 QUEUE = QueueId(TOPIC, 1, 0)
 
 
-async def commit(node):
+async def commit(node, key=None):
     async with AsyncTally(f"tally://{node.node.address}", group="bank-a", timeout_s=SECONDS) as tally:
-        await (await tally.prepare(TOPIC, "transfer")).commit()
+        await (await tally.prepare(TOPIC, "transfer", key=key)).commit()
 
 
 async def scan_after(node, days):
@@ -96,6 +98,22 @@ async def test_a_reader_that_only_waits_is_steady_unless_it_has_a_filter(instant
     await read(instant, tags=tags)
     await scan_after(instant, 8)
     assert first_offset(instant) == int(is_released)
+
+
+@pytest.mark.parametrize(("pattern", "is_released"), [("#", True), (f"{TOPIC}/#", True), (f"{TOPIC}/ann/#", False)])
+async def test_only_an_mqtt_subscriber_of_the_whole_topic_is_a_reader(tmp_path, monkeypatch, pattern, is_released):
+    monkeypatch.setattr(read_marks, "STEADY_MS", 0)
+    port = free_port()
+    async with running(tmp_path, instant=True, listen_mqtt=f"127.0.0.1:{port}") as node:
+        await made(node)
+        device = await World(node.node, [port]).subscriber(pattern)
+        await commit(node, key="bob")
+        await commit(node, key="ann")
+        await device.payloads(2 if is_released else 1)
+        await scan_after(node, 8)
+        device.close()
+        assert first_offset(node) == (2 if is_released else 0)
+        assert await reported(node) == ([] if is_released else [TOPIC])
 
 
 async def test_with_a_mirror_each_site_keeps_it_until_it_has_a_receiver_or_a_limit(tmp_path):
