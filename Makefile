@@ -194,7 +194,7 @@ GUARD_FILES = $(sort $(wildcard $(patsubst %,tests/sdk/databases/test_%.py, \
 guard-python312 guard-python313: guard-python%: .venv/installed
 	@$(call needs,python$*); $(IN_MEMORY) build/python$*/bin/python $(RUN_PYTEST) $(QUICK) $(GUARD_FILES)
 
-catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=connection, oldest or released)
+catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=oldest or released)
 	@$(PYTEST) --quiet -rN tests/sdk/catalogue/test_catalogue.py::test_$(or $(WITH),current) $(ARGS)
 
 long-faults: .venv/installed

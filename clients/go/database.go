@@ -323,7 +323,7 @@ func (db *database) resolve(ctx context.Context, named tables.Stamp, preparedMs 
 	}
 	ids = slices.DeleteFunc(ids, func(id string) bool { return decisions[id] == Commit })
 	if named.Database == 0 && len(ids) > 0 {
-		// It comes from the simple API, an old client, or a Python transaction that has a check function. Its marker
+		// It comes from the simple API, or a Python transaction that has a check function. Its marker
 		// may be in any database.
 		db.client.logRarely(slog.LevelWarn, "", "tallymq: a half message names no database and has no marker here, so "+
 			"it waits for a client of the kind that prepared it", "id", ids[0])

@@ -110,7 +110,9 @@ class Moved(Exception):
 
 
 def stamp_of(record: messaging_pb2.Record) -> Stamp | None:
-    """Return a half message's stamp, or None. Older clients stamp nothing, nor does `prepare()` without an `@check`.
+    """Return a half message's stamp, or None. `prepare()` without an `@check` stamps nothing.
+
+    Stored data: nor did older clients.
 
     A message that may have had no room for its stamp gets a stamp that matches no database.
     """

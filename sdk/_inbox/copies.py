@@ -34,7 +34,7 @@ def rows_of(messages: Sequence[Message]) -> list[tuple[str, Stored]]:
     """Return the id and the position of each inbox row to insert for these messages.
 
     An outbox or a handler that lost its progress sends a message again under a new id, so the outbox id is claimed too.
-    The message id is still claimed, because inbox rows of older consumers have only the message id.
+    The message id is claimed as well. Stored data: the inbox rows of older consumers have only that.
     """
     rows: list[tuple[str, Stored]] = [(each.inbox_id, each) for each in messages]
     rows += [(each.outbox_id, _Content.of(each) if each.is_derived else each) for each in messages if each.outbox_id]

@@ -1,7 +1,7 @@
 """The outbox: messages wait in `tallymq_outbox`, and the outbox shipper sends each once, in order per key.
 
 Every client that has an outbox runs a shipper, and so does the relay (`tallymq relay`). A lease lets one shipper of a
-producer group work at a time. The table of the leases keeps its released name, `tallymq_relay`.
+producer group work at a time. The table of the leases is `tallymq_relay`.
 
 - `fallback` decides when a transaction uses the outbox instead of half messages, and `rows` writes to the table.
 - `shipper` is the loop. `schedule` has the pauses between its rounds, and `pacing` the length of one under load.

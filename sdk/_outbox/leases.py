@@ -5,7 +5,7 @@ rows of the next. The invariant is that rows are published only after the round 
 COMMIT proves that the shipper has not been superseded, that it has read the primary, and that a synchronous replica has
 both the deletion and the rows.
 
-A group has two rows in `tallymq_relay`, which every release has created:
+A group has two rows in `tallymq_relay`:
     - The lease row, under the group's name. Its token is LOCKED for as long as any waiting row may already have been
       published. Otherwise each claim raises it, which fences a shipper that sends half messages (see `legacy_rows`).
     - The source row, under a name that no group can have. The source is this outbox as the shards know it. The row's

@@ -23,7 +23,7 @@ _HAS_NEW_TABLES = {
     "mysql": "SELECT 1 FROM information_schema.columns WHERE table_schema = DATABASE() "
     "AND table_name = 'tallymq_messages' AND column_name = 'created_at' AND datetime_precision = 6",
 }
-"""Whether 0.4.0 or later has created the tables: only then does `tallymq_messages` declare a time in microseconds."""
+"""Stored data: whether 0.4.0 or later has created the tables, and so declared a time in microseconds."""
 
 
 def first_epochs(layout: TableLayout, group: str, database: str) -> Generator[Statement, Rows, list[Epoch]]:
@@ -32,7 +32,7 @@ def first_epochs(layout: TableLayout, group: str, database: str) -> Generator[St
     if (yield Statement(_HAS_NEW_TABLES[layout.dialect])).rows:
         name = layout.name.removeprefix(f"{(yield from home_schema(layout.dialect))}.")
         return [(yield from _ended(layout, Epoch(f" {name}", group, is_unregistered=True))), current]
-    # A relay before 0.4.0 may have sent the waiting rows, under the name that their database had.
+    # Stored data: a relay before 0.4.0 may have sent the waiting rows, under the name that their database had.
     if database != layout.database:
         return [(yield from _ended(layout, Epoch(f"{database} {layout.name}", group))), current]
     return [current]

@@ -29,7 +29,7 @@ class Epoch:
     """The values that go into the outbox ids of a range of rows, besides the contents of each row."""
 
     scope: str
-    """The names that the database and the table had during the epoch. Relays before 0.4.0 use the current names."""
+    """The names that the database and the table had during the epoch."""
     salt: str
     """A random value, for rows to which another database of that name may give the same number and time."""
     is_unregistered: bool = False

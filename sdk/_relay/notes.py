@@ -1,7 +1,7 @@
 """What a relay keeps in `tallymq_intake` about a source table, so that a backup of the database has it too.
 
 The table's own row has its default producer group and its token. The rows "TABLE notes NN" hold its `Notes` as JSON, in
-pieces that fit the column. So they need no migration, and relays before 0.4.0 ignore them.
+pieces that fit the column. So they need no migration.
 """
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"
@@ -43,7 +43,7 @@ class Notes:
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """A table that a relay has drained. `notes` is None if only relays before 0.4.0 have drained it."""
+    """A table that a relay has drained. Stored data: `notes` is None if only relays before 0.4.0 have drained it."""
 
     default_group: str
     token: int

@@ -69,8 +69,8 @@ def origin_of(layout: TableLayout, own: Identity) -> Generator[Statement, Rows, 
 def former_name(layout: TableLayout, own: Identity) -> Generator[Statement, Rows, str | None]:
     """Return the name that the database had when its oldest waiting row was written, or None if that is lost.
 
-    Clients and relays before 0.4.0 recorded only a hash of the name, with their heartbeats. It is compared with the
-    names of the server's databases, and with each part of the current name, such as `bank` in `bank_restored`.
+    Stored data: clients and relays before 0.4.0 recorded only a hash of the name, with their heartbeats. It is compared
+    with the names of the server's databases, and with each part of the current name, such as `bank` in `bank_restored`.
     """
     periods = {} if layout.dialect == "sqlite" else (yield from lineage.periods_by_database())
     own_period = periods.pop(own.stamp.database, None)

@@ -187,7 +187,7 @@ class Routes:
                 self.on_change()
 
     def suspect(self, addresses: Collection[str]) -> None:
-        """Find out whether any of these nodes is hidden. With nodes that push nothing, each poll does that."""
+        """Find out whether any of these nodes is hidden. Until a route is pushed, each poll does that."""
         if self._fallback is not None and self.watch.latest.heartbeat_ms and not self.watch.is_resuming:
             self._fallback.suspect(addresses)
 

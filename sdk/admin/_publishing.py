@@ -13,7 +13,7 @@ from typing import Any
 
 from tallymq._base.records import message_id, queue_of_key
 from tallymq._produce.sequences import Shuffle
-from tallymq.exceptions import TallyError, refusal_error
+from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.favoured_queues import queue_with_leader
 from tallymq.proto.refusals import Error
@@ -68,8 +68,6 @@ class Publisher:
             try:
                 return await self._send(call)
             except TallyError as error:
-                if error.name == Error.WRONG_BATCH_COUNT and self._request_id:
-                    raise refusal_error(Error.UPGRADE_UNFINISHED) from None
                 if error.name != Error.QUEUE_COUNT_CHANGED or not error.definite:
                     raise
             try:

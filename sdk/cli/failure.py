@@ -45,7 +45,7 @@ class PartlyDone(Failure):
 
 
 def required(name: str, *, writes: bool = True) -> str:
-    """Return the name. An empty one is MISSING_FIELD, as released; `tally.admin` would raise ILLEGAL_NAME."""
+    """Return the name. An empty one is MISSING_FIELD; `tally.admin` would raise ILLEGAL_NAME."""
     if not name:
         raise refused_here(Error.MISSING_FIELD, "A name is empty.", writes=writes)
     return name

@@ -32,7 +32,7 @@ def item_of(result: Any, **changes: object) -> dict[str, Any]:  # noqa: ANN401 -
 
 
 def renamed(item: Item, **names: str) -> dict[str, Any]:
-    """Return an item with the keys that `-o json` was released with."""
+    """Return an item with the keys that `-o json` documents."""
     return {names.get(key, key): value for key, value in item.items()}
 
 

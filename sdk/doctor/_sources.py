@@ -82,7 +82,8 @@ def _condition(known: Registration) -> str:
     """
     where = table_of(where=known.notes.where).where if known.notes else ""
     if not where and (known.token < 0 or not (known.token or known.notes)):
-        raise ConfigurationError("Its relay is older than 0.4.0, and may have a --where, which it has not recorded.")
+        # Stored data: a relay before 0.4.0 left such a row.
+        raise ConfigurationError("Its relay may have a --where, which it has not recorded. Upgrade the relay.")
     if _CALL_OR_QUERY.search(_GROUPING.sub(" ", where)):
         raise ConfigurationError("The --where of its relay calls a function or has a query.")
     return where or "1 = 1"

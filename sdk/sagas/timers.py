@@ -11,9 +11,8 @@ from dataclasses import dataclass, field
 from tallymq._consume.received import message_of
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN
-from tallymq.exceptions import TallyError, Unavailable
+from tallymq.exceptions import Unavailable
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.refusals import Error
 from tallymq.sagas.progress import Progress
 from tallymq.sagas.protocol import Outcome, Phase, Reply, reply_of
 from tallymq.types import Message, Reject, utc_time
@@ -73,12 +72,8 @@ async def earlier_reply(
         scanned = Scanned() if key else scans.range_for(request, cluster.loop.time())
         command = progress.step_ids[progress.position], progress.phase
         request.offset = max(request.offset, scanned.answered.get(command, scanned.end))
-        try:
-            if reply := await _search(cluster, request, timer, progress, scanned):
-                return reply
-        except TallyError as error:
-            if error.name != Error.UPGRADE_UNFINISHED.name:
-                raise
+        if reply := await _search(cluster, request, timer, progress, scanned):
+            return reply
     return None
 
 

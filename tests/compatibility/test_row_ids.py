@@ -59,13 +59,9 @@ def test_rows_keep_the_ids_that_0_3_gave_them(db: Db, copies: Copies, released) 
 
     assert send(copies.restore(old_backup)) == first
 
-    # Both versions run side by side.
-    keep(ROW)
-    second = send(db)
-    db.do(bring_back)
-    assert send_by_0_3() == second
-
     if db.dialect == "postgresql":
+        keep(ROW)
+        second = send(db)
         # A backup from before the first relay has no registration.
         db.do("DELETE FROM tallymq_intake", bring_back)
         assert send(db) == second
@@ -86,9 +82,3 @@ def test_rows_keep_their_ids_in_each_epoch_that_0_4_has_noted(db: Db, copies: Co
     ids = moved_ids(restored)
     assert len(set(ids)) == 3
     assert send(copies.restore(backup)) == ids
-
-    # The release reads the notes that the current relay has written, too.
-    shared = copies.restore(backup)
-    shared.read()
-    run_python(code, "-c", MOVE, shared.url)
-    assert moved_ids(shared) == ids

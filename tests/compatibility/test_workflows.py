@@ -104,9 +104,9 @@ def test_outbox_and_relay_rows_enter_their_topics_once_and_in_order(shop, record
 
 @pytest.mark.soak
 @pytest.mark.needs_release
-@pytest.mark.parametrize("archive", recordings("sqlite.workflows.tar.xz"), ids=recording_id)
 @pytest.mark.parametrize(("released", "current"), [("starter", "participant"), ("participant", "starter")])
-def test_sagas_finish_on_migrated_tables_while_one_side_still_runs_the_release(archive, released, current, tmp_path):
+def test_sagas_finish_on_migrated_tables_while_one_side_still_runs_the_last_release(released, current, tmp_path):
+    archive = recordings("sqlite.workflows.tar.xz")[-1]
     code = export(archive.parent.name, tmp_path / "release")
     with restored(archive, tmp_path) as shop:
         tables.migrate({}, "sqlite", shop.engine)

@@ -1,4 +1,4 @@
-"""The .proto files compile as they stand, with protoc and buf, and break no client of a release."""
+"""The .proto files compile as they stand, with protoc and buf, and break no client of the last release."""
 
 import json
 import shutil
@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.releases import soak_unless
 from tests.proto.generating import FILES, PROTO, go_module, go_plugins
 from tests.support import toolchains
-from tests.support.releases import LATEST_RELEASE, RELEASES
+from tests.support.releases import LATEST_RELEASE
 from tests.support.toolchains import ROOT, run
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_buf]
@@ -75,11 +74,8 @@ def check_against(release: str, current: Path, folder: Path) -> None:
 
 
 @pytest.mark.needs_release
-@pytest.mark.parametrize(
-    "release", [pytest.param(each, marks=soak_unless(each == LATEST_RELEASE)) for each in RELEASES]
-)
-def test_buf_finds_no_breaking_change_since_a_release(release, tmp_path):
-    check_against(release, PROTO, tmp_path / "released")
+def test_buf_finds_no_breaking_change_since_the_last_release(tmp_path):
+    check_against(LATEST_RELEASE, PROTO, tmp_path / "released")
 
 
 @pytest.mark.soak

@@ -4,7 +4,7 @@ The subclass that `intercept` gives a connection reaches neither the cursors tha
 program has stored. The connections of sqlite3 and psycopg2, which are written in C, cannot get a subclass at all. So
 these methods are *routed*: they look for an override of their connection, and otherwise run as before.
 
-Released programs rely on the routes, and no route may be added.
+Programs rely on the routes, and no route may be added.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ class Manifest(Struct, frozen=True, omit_defaults=True):
     """The time in the ID. It is later than that of all earlier backups, even if a clock was wrong."""
     shards: Annotated[list[ShardBackup], Meta(min_length=1)]
     clock: Clock | None = None
-    """Versions before 0.5.0 neither write nor read this field. Their `time_ms` is the clock's time."""
+    """Stored data: a backup from before 0.5.0 lacks this field. Its `time_ms` is the clock's time."""
 
     @property
     def taken_ms(self) -> int:

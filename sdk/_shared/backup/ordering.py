@@ -3,8 +3,9 @@
 A new backup always gets the highest ID, so the IDs follow the cluster's progress. Raft's terms and indexes alone would
 not do, because they start again when a cluster is recreated, or returns to a copy of its data directories.
 
-Terms and indexes order only the backups that a version before 0.5.0 has dated in the future. The manifest's optional
-field `clock`, which earlier versions ignore, lets `prune` leave a jump of the clock out of a backup's age.
+The manifest's field `clock` lets `prune` leave a jump of the clock out of a backup's age.
+
+Stored data: terms and indexes order only the backups that a version before 0.5.0 has dated in the future.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ from tallymq._shared.cluster.survey import Survey
 from tallymq.proto import admin_pb2 as admin
 
 DAMAGED = "this node's replica was damaged"
-"""How the health of a replica begins until it has been rebuilt, in every release."""
+"""How the health of a replica begins until it has been rebuilt. Nodes of two versions must agree on it."""
 
 
 def damaged_nodes(number: int, cluster_view: Survey) -> set[str]:

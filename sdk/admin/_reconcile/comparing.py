@@ -28,10 +28,9 @@ from tallymq.admin._reconcile import ledger
 from tallymq.admin._reconcile.sent import sent_keys
 from tallymq.admin._reconcile.tasks import is_task_queue, read_tasks
 from tallymq.databases import schema
-from tallymq.exceptions import TallyError, Unavailable, refusal_error
+from tallymq.exceptions import TallyError, Unavailable
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import inbox_id
-from tallymq.proto.refusals import Error
 
 SETTLE_ROUNDS, SETTLE_S = 5, 1.0
 """How often and how long to wait for the messages of transactions that had only just committed."""
@@ -95,8 +94,6 @@ class Comparison:
         await self._inbox.run(lambda dialect: require_unfiltered(dialect, "tallymq_inbox"))
         for queue in range(len(self._topic.queue_shards)):
             state = await self._scan(queue, END)
-            if self._request.skip_held and not state.holds_repairs:
-                raise refusal_error(Error.UPGRADE_UNFINISHED, "A node would ignore skip_held. Nothing was repaired.")
             self._total += max(state.stop_offset - state.first_offset, 0)
         self._has_tasks = await is_task_queue(self._call, group, self._topic)
         await self._read_sent(is_late=False)
@@ -241,7 +238,7 @@ class Comparison:
         self.checked += sum(each.fate in _FINISHED and not each.redriven for each in messages)
         self.redelivering += sum(each.redriven and each.fate == pb.MESSAGE_FATE_UNFINISHED for each in latest)
         missing = await self._without_row(missing, "message_id")
-        # The second copy of an outbox row was skipped, and a consumer before 0.3.0 kept no row for it.
+        # Stored data: a consumer before 0.3.0 kept no row for the second copy of an outbox row, which it skipped.
         await self._add_outbox_ids(queue, missing)
         missing = await self._without_row(missing, "outbox_id")
         await self._found.note(queue, [each.message_id for each in latest if each.redriven], missing)

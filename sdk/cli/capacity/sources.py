@@ -42,7 +42,7 @@ REFERENCE = Speed(
 
 
 class _BenchResult(msgspec.Struct):
-    """The first release's results have no figures of the nodes."""
+    """The figures of the nodes are optional, because a bench may be unable to ask for them."""
 
     kind: Kind
     body_bytes: Annotated[int, msgspec.Meta(gt=0, le=1 << 30)]

@@ -2,8 +2,7 @@
 
 To run one driver or one program: `make catalogue ARGS="-k 'psycopg2 and savepoint'"`.
 
-- With `WITH=connection`, a program may also fail loudly where that guard cannot see, and no class may change.
 - `WITH=oldest` uses the oldest drivers that the extras allow, after `make oldest-drivers`.
-- With `WITH=released`, what a released client ran like the bare driver must still run so. A refused program that 0.2.0
-  ran so must do that with `guard=False`.
+- With `WITH=released`, a refused program that the last release ran like the bare driver, with `guard=False`, must
+  still run so.
 """

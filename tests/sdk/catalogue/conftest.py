@@ -1,12 +1,7 @@
-import functools
-
 import pytest
 
-from tests.compatibility.releases import export
 from tests.sdk.catalogue.processes import Runner
 from tests.support.sdk.drivers import SERVERS
-
-WITHOUT_PUBLISHING_HANDLERS = ("f879a525", "8beba8fb")
 
 
 @pytest.fixture(scope="module")
@@ -30,15 +25,3 @@ def runner(request, tmp_path_factory):
 @pytest.fixture(scope="module")
 def bare(runner):
     return runner("bare", "bare")
-
-
-@pytest.fixture(scope="module")
-def release(runner, tmp_path_factory):
-    """Return a function that returns the Runner of a released commit."""
-
-    @functools.cache
-    def make(commit):
-        arguments = ["silent-handlers"] * (commit in WITHOUT_PUBLISHING_HANDLERS)
-        return runner(commit, *arguments, code=export(commit, tmp_path_factory.mktemp(commit)))
-
-    return make

@@ -57,7 +57,7 @@ def refusal_of(driver, program, mode):
 
 
 def allowed_errors(program):
-    """Return parts of the errors with which a generated program may be refused, although a release ran it.
+    """Return parts of the errors with which a generated program may be refused.
 
     Each comment names the test or the program that loses an effect without the refusal.
     """

@@ -1,9 +1,8 @@
 """Runs a program for each line of JSON on stdin, and prints what was observed as a line of JSON.
 
-It is a process of its own, so that it can have other drivers or a released client. It uses only the client's public
+It is a process of its own, so that it can have other drivers or the last release. It uses only the client's public
 API, except in `lifting_lockouts`.
 With the argument `bare` it cannot import the client, so the oracle is free of any process-wide patch.
-With `silent-handlers`, for a release whose handlers cannot publish, they use the bare driver's stand-in for `publish`.
 After an empty line, the next program runs in a process that has had no transaction yet.
 A line with the name of a tracing agent starts that agent.
 """
@@ -149,8 +148,6 @@ class Run:
         def publish(db, body):
             if self.driver.kind == "django":
                 import_module("tallymq.django").publish("out", body, key="k")
-            elif "silent-handlers" in sys.argv:
-                self.record(db, body)
             else:
                 wait(tally.publish(db, "out", body, key="k"))
 
@@ -194,7 +191,7 @@ class Run:
 def lifting_lockouts():
     """At the end, free the connections that idle workers keep to themselves, as their next transaction would."""
     made = []
-    # A released client may have no such class.
+    # On the bare driver there is no such class.
     kind = getattr(sys.modules.get("tallymq._inbox.inbox"), "Lockout", None)
 
     def make(*arguments):

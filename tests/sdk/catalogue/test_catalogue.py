@@ -8,13 +8,13 @@ from collections import defaultdict
 import pytest
 from packaging.version import Version
 
-from tests.compatibility.releases import VERSION_0_2, run_python
+from tests.compatibility.releases import export, run_python
 from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.oldest import versions
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
 from tests.sdk.catalogue.refusals import REFUSALS, refusal_of
 from tests.support.paths import OLDEST_DRIVERS
-from tests.support.releases import RELEASES
+from tests.support.releases import LATEST_RELEASE
 from tests.support.seeds import SAMPLE_SEED
 
 pytestmark = pytest.mark.long
@@ -89,8 +89,8 @@ def oldest(runner):
 
 
 @pytest.fixture(scope="module")
-def releases(release, bare):
-    return {commit: Comparison(bare, release(commit)) for commit in RELEASES}
+def released(runner, bare, tmp_path_factory):
+    return Comparison(bare, runner("released", code=export(LATEST_RELEASE, tmp_path_factory.mktemp("release"))))
 
 
 def cases(*, one_driver_in_ci=False):
@@ -114,6 +114,10 @@ def modes_of(driver, program):
     return [mode for mode in STACKS[driver].modes if mode != STACKS[driver].programs[program].not_in]
 
 
+def refused_modes_of(driver, program):
+    return [mode for mode in modes_of(driver, program) if refusal_of(driver, program, mode)]
+
+
 def check(driver, program, faults_by_mode):
     lines = [f"{program} on {driver}, {mode}: {fault}" for mode, faults in faults_by_mode.items() for fault in faults]
     if lines:
@@ -134,27 +138,22 @@ def test_oldest(oldest, driver, program):
 
 @pytest.mark.soak
 @pytest.mark.needs_release
-@pytest.mark.parametrize(("driver", "program"), cases())
-def test_released(current, releases, driver, program):
-    """What a release ran like the bare driver still runs so. A refused program runs with `guard=False` as in 0.2.0."""
-    faults = {}
-    for mode in modes_of(driver, program):
-        options = {"guard": False} if refusal_of(driver, program, mode) else {}
-        # The releases matter only for a case that differs now.
-        if differences := current.differences(driver, program, mode, **options):
-            earlier = {VERSION_0_2: releases[VERSION_0_2]} if options else releases
-            right = [commit for commit, each in earlier.items() if not each.differences(driver, program, mode)]
-            if right:
-                faults[f"{mode}{' with guard=False' if options else ''} (right in {' '.join(right)})"] = differences
+@pytest.mark.parametrize(("driver", "program"), [each for each in cases() if refused_modes_of(*each.values)])
+def test_released(current, released, driver, program):
+    """With `guard=False`, a refused program runs like the bare driver wherever the last release ran it so."""
+    faults = {
+        mode: current.differences(driver, program, mode, guard=False)
+        for mode in refused_modes_of(driver, program)
+        if not released.differences(driver, program, mode, guard=False)
+    }
     check(driver, program, faults)
 
 
 @pytest.mark.needs_release
 @pytest.mark.soak
 @pytest.mark.parametrize("mode", ["block", "handler"])
-def test_the_runner_works_under_each_release(releases, mode):
-    for commit, release in releases.items():
-        assert release.differences("sqlite3", "transfer", mode) == [], commit
+def test_the_runner_works_under_the_last_release(released, mode):
+    assert released.differences("sqlite3", "transfer", mode, guard=False) == []
 
 
 @pytest.mark.needs_postgres

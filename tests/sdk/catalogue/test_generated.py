@@ -1,4 +1,4 @@
-"""A generated program that any release ran like the bare driver still runs like the bare driver.
+"""A generated program runs like the bare driver.
 
 The programs have reads, writes, publishes, commits, rollbacks, savepoints, caught errors and settings, with listeners
 and stored methods. `refusals.py` may allow a difference. `SAMPLE_SEED` chooses other programs. Hypothesis shrinks a
@@ -12,19 +12,15 @@ import pytest
 from hypothesis import find, settings
 from hypothesis import strategies as st
 
-from tests.compatibility.releases import VERSION_0_2
 from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.generated import LISTENERS, Generated, vocabulary
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
 from tests.sdk.catalogue.refusals import allowed_errors
-from tests.support.releases import RELEASES
 from tests.support.sdk.program_generator import Grammar
 from tests.support.seeds import SAMPLE_SEED
 
-pytestmark = [pytest.mark.long, pytest.mark.needs_release]
+pytestmark = pytest.mark.long
 
-COMPARED_RELEASES = RELEASES[RELEASES.index(VERSION_0_2) :]
-"""The handlers of earlier releases cannot publish."""
 STEPS_MAX = 10
 EXAMPLES = (
     # Local settings
@@ -68,7 +64,7 @@ def draw_program(driver, chance):
     chosen = chance.sample(all_steps, chance.randint(2, 6)) + ["commit"] * ("commit" in all_steps)
     grammar = Grammar([(name, 1) for name in chosen], length_min=2, length_max=STEPS_MAX)
     steps = [step.name for step in grammar.generate(chance)]
-    # No release lets a program close its connection before a commit.
+    # A program must not close its connection before a commit.
     if "commit" in steps and chance.random() < 0.15:
         steps.append("close")
     listeners = set(chance.sample(LISTENERS, chance.randint(0, 3) if driver.kind == "session" else 0))
@@ -116,8 +112,8 @@ def current(runner):
 
 
 @pytest.fixture(scope="module")
-def fault_of(bare, current, release):
-    """Return a function that describes how the client is wrong on a program on which a release is right."""
+def fault_of(bare, current):
+    """Return a function that describes how the client is wrong on a program."""
 
     def compare(program):
         expected = observe(bare, program, "bare")
@@ -125,9 +121,8 @@ def fault_of(bare, current, release):
         seen = observe(current, program, program.mode)
         if seen == expected or is_allowed_refusal(current, program, seen):
             return None
-        right = [each for each in COMPARED_RELEASES if observe(release(each), program, program.mode) == expected]
         differences = {name: (value, expected[name]) for name, value in seen.items() if value != expected[name]}
-        return f"right in {right}, but now (seen, expected) {differences}" if right else None
+        return f"(seen, expected) {differences}"
 
     return compare
 
