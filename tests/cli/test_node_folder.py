@@ -98,7 +98,7 @@ def test_the_printed_command_has_the_fronts_and_the_data_directory_of_a_peer(tal
         ("--host mq4 --ca-key missing", PEER, 1, "No such file"),
         ("--host mq4 --out ca.pem", PEER, 4, "exists"),
         ("--host mq4 --out ca.pem/below", PEER, 1, "cannot be written"),
-        ("--host mq4", None, 4, "0.6.0"),
+        ("--host mq4", None, 4, "Leave out --host"),
         ("--host mq4", PEER | {"listen_peers": "127.0.0.1:7071"}, 4, "loopback"),
     ],
 )
