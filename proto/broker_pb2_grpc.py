@@ -147,7 +147,7 @@ class BrokerServicer(object):
 
     def PrepareBatch(self, request, context):
         """These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
-        transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+        transaction gets its own result.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -46,7 +46,7 @@ class BrokerStub:
     Rollback: _grpc.UnaryUnaryMultiCallable[_broker_pb2.EndTransactionRequest, _broker_pb2.EndTransactionReply]
     PrepareBatch: _grpc.UnaryUnaryMultiCallable[_broker_pb2.PrepareBatchRequest, _broker_pb2.PrepareBatchReply]
     """These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
-    transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+    transaction gets its own result.
     """
     CommitBatch: _grpc.UnaryUnaryMultiCallable[_broker_pb2.EndBatchRequest, _broker_pb2.EndBatchReply]
     RollbackBatch: _grpc.UnaryUnaryMultiCallable[_broker_pb2.EndBatchRequest, _broker_pb2.EndBatchReply]
@@ -85,7 +85,7 @@ class BrokerAsyncStub(BrokerStub):
     Rollback: _aio.UnaryUnaryMultiCallable[_broker_pb2.EndTransactionRequest, _broker_pb2.EndTransactionReply]  # type: ignore[assignment]
     PrepareBatch: _aio.UnaryUnaryMultiCallable[_broker_pb2.PrepareBatchRequest, _broker_pb2.PrepareBatchReply]  # type: ignore[assignment]
     """These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
-    transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+    transaction gets its own result.
     """
     CommitBatch: _aio.UnaryUnaryMultiCallable[_broker_pb2.EndBatchRequest, _broker_pb2.EndBatchReply]  # type: ignore[assignment]
     RollbackBatch: _aio.UnaryUnaryMultiCallable[_broker_pb2.EndBatchRequest, _broker_pb2.EndBatchReply]  # type: ignore[assignment]
@@ -163,7 +163,7 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_pb2.PrepareBatchReply, _abc.Awaitable[_broker_pb2.PrepareBatchReply]]:
         """These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
-        transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+        transaction gets its own result.
         """
 
     @_abc_1.abstractmethod

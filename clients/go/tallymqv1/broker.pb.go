@@ -36,13 +36,12 @@ type Message struct {
 	// Set it on each message that a handler publishes: the handled message's `cause`, a colon, and a number that counts
 	// this run's messages with this topic and tag from 1, across calls. The broker derives the `outbox_id` from it, so
 	// the next inbox skips the copy from a repeated run. It takes up to two headers. With an empty cause, as in ":1", the
-	// message gets no such id. A server before 0.5.0 ignores this field.
+	// message gets no such id.
 	DerivedFrom string `protobuf:"bytes,8,opt,name=derived_from,json=derivedFrom,proto3" json:"derived_from,omitempty"`
 	// Up to 16 search keys of 1 to 255 bytes, such as an order number, for `tallymq message trace` and
-	// `tallymq reconcile --sent-query`. A server before 0.5.0 ignores this field.
+	// `tallymq reconcile --sent-query`.
 	Keys []string `protobuf:"bytes,9,rep,name=keys,proto3" json:"keys,omitempty"`
-	// Optional: from GetLayout, and the same in every retry. It replaces `topic`, which must be empty. So a server before
-	// 0.7.0, which would store a retry on another shard, rejects the call with MISSING_FIELD.
+	// Optional: from GetLayout, and the same in every retry. It replaces `topic`, which must be empty.
 	Layout        string `protobuf:"bytes,10,opt,name=layout,proto3" json:"layout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -512,7 +511,7 @@ type PrepareTransactionReply struct {
 	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`                                            // 32 hex digits, for the marker row and `tallymq transaction show`.
 	MessageIds    []string               `protobuf:"bytes,3,rep,name=message_ids,json=messageIds,proto3" json:"message_ids,omitempty"`          // In request order.
 	Duplicate     bool                   `protobuf:"varint,4,opt,name=duplicate,proto3" json:"duplicate,omitempty"`                             // An earlier call with this request_id prepared it; it may be committed already.
-	Database      string                 `protobuf:"bytes,5,opt,name=database,proto3" json:"database,omitempty"`                                // As in the request. Empty from a server before 0.5.0, which has ignored it.
+	Database      string                 `protobuf:"bytes,5,opt,name=database,proto3" json:"database,omitempty"`                                // As in the request.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1168,7 +1167,7 @@ type TransactionCheck struct {
 	Attempt       uint32                 `protobuf:"varint,7,opt,name=attempt,proto3" json:"attempt,omitempty"`     // 1 for the first check.
 	Heartbeat     bool                   `protobuf:"varint,8,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"` // This is no check, and its other fields are empty. Sent only on request.
 	// The id of the transaction's database. A missing marker row proves a rollback only there, or in its successor after
-	// a restart or failover: see docs/table-sql.md. Empty if the producer named none, and from a server before 0.5.0.
+	// a restart or failover: see docs/table-sql.md. Empty if the producer named none.
 	Database      string `protobuf:"bytes,9,opt,name=database,proto3" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1658,7 +1657,7 @@ type ReceiveRequest struct {
 	// use no attempt until the consumer calls Extend with begin_attempt. It must then run the suspect alone.
 	ManualAttempts bool `protobuf:"varint,13,opt,name=manual_attempts,json=manualAttempts,proto3" json:"manual_attempts,omitempty"`
 	// On a key-ordered topic: up to 1,000 messages of one key, in order; default 1. Handle them in that order. If one
-	// fails, Ack those before it, then Nack it and drop those after it. A server before 0.7.0 ignores this field.
+	// fails, Ack those before it, then Nack it and drop those after it.
 	MaxPerKey     uint32 `protobuf:"varint,14,opt,name=max_per_key,json=maxPerKey,proto3" json:"max_per_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1853,12 +1852,12 @@ type ReceivedMessage struct {
 	FirstCopyTimeMs int64                  `protobuf:"varint,20,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"` // Not 0 if its sender ran again for a repair: the earliest time of a first copy.
 	Suspect         bool                   `protobuf:"varint,21,opt,name=suspect,proto3" json:"suspect,omitempty"`                                            // An earlier lease of this message ran out.
 	// For `derived_from` in the messages that the handler publishes. Opaque, and needs no escaping in JSON. Empty from
-	// Read, and from a server before 0.5.0.
+	// Read.
 	Cause string `protobuf:"bytes,22,opt,name=cause,proto3" json:"cause,omitempty"`
 	// Set if a handler published it uncompressed: a hash of its key and body, as a negative 64-bit decimal. An inbox
 	// stores it in the row of `outbox_id`, and warns if a later copy has another.
 	DerivedHash   string `protobuf:"bytes,23,opt,name=derived_hash,json=derivedHash,proto3" json:"derived_hash,omitempty"`
-	LastAttempt   bool   `protobuf:"varint,24,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"` // A Nack makes it a dead letter. A server before 0.6.0 never sets this.
+	LastAttempt   bool   `protobuf:"varint,24,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"` // A Nack makes it a dead letter.
 	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`                              // The cluster that a mirror copied it from; empty if it was published here.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2471,7 +2470,7 @@ func (x *ExtendLeaseRequest) GetBeginAttempt() bool {
 
 type SettleReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Delayed       bool                   `protobuf:"varint,1,opt,name=delayed,proto3" json:"delayed,omitempty"` // Release has applied delay_ms. A server before 0.7.0 releases without a delay.
+	Delayed       bool                   `protobuf:"varint,1,opt,name=delayed,proto3" json:"delayed,omitempty"` // Release has applied delay_ms.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

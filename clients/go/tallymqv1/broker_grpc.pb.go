@@ -57,7 +57,7 @@ type BrokerClient interface {
 	Commit(ctx context.Context, in *EndTransactionRequest, opts ...grpc.CallOption) (*EndTransactionReply, error)
 	Rollback(ctx context.Context, in *EndTransactionRequest, opts ...grpc.CallOption) (*EndTransactionReply, error)
 	// These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
-	// transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+	// transaction gets its own result.
 	PrepareBatch(ctx context.Context, in *PrepareBatchRequest, opts ...grpc.CallOption) (*PrepareBatchReply, error)
 	CommitBatch(ctx context.Context, in *EndBatchRequest, opts ...grpc.CallOption) (*EndBatchReply, error)
 	RollbackBatch(ctx context.Context, in *EndBatchRequest, opts ...grpc.CallOption) (*EndBatchReply, error)
@@ -283,7 +283,7 @@ type BrokerServer interface {
 	Commit(context.Context, *EndTransactionRequest) (*EndTransactionReply, error)
 	Rollback(context.Context, *EndTransactionRequest) (*EndTransactionReply, error)
 	// These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
-	// transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+	// transaction gets its own result.
 	PrepareBatch(context.Context, *PrepareBatchRequest) (*PrepareBatchReply, error)
 	CommitBatch(context.Context, *EndBatchRequest) (*EndBatchReply, error)
 	RollbackBatch(context.Context, *EndBatchRequest) (*EndBatchReply, error)

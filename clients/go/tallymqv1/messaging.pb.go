@@ -1230,8 +1230,7 @@ type PrepareRequest struct {
 	// How long to wait for a decision before the first check; 0 = the broker's setting (6 s).
 	// [ms, 0 or 1,000 to 86,400,000]
 	CheckAfterMs uint32 `protobuf:"varint,4,opt,name=check_after_ms,json=checkAfterMs,proto3" json:"check_after_ms,omitempty"`
-	// Makes all records of the frame part of one transaction. Rejected while a replica of the shard runs a version
-	// without this feature (JOINT_UNSUPPORTED, definite). An older broker ignores it; see PrepareReply.joint.
+	// Makes all records of the frame part of one transaction.
 	//
 	// Types that are valid to be assigned to Joint:
 	//
@@ -1537,8 +1536,7 @@ type PrepareReply struct {
 	Batches []*HalfBatch `protobuf:"bytes,2,rep,name=batches,proto3" json:"batches,omitempty"`
 	// True if an earlier call had already stored this frame.
 	RepeatedFrame bool `protobuf:"varint,3,opt,name=repeated_frame,json=repeatedFrame,proto3" json:"repeated_frame,omitempty"`
-	// True if the broker applied the request's `joint`. If it was set and this is false, an older broker stored each
-	// record as a separate transaction, and the client must roll them back.
+	// True if the broker applied the request's `joint`.
 	Joint         bool `protobuf:"varint,4,opt,name=joint,proto3" json:"joint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2387,7 +2385,7 @@ type ProduceReply struct {
 	Piggyback *DecideReply `protobuf:"bytes,6,opt,name=piggyback,proto3" json:"piggyback,omitempty"`
 	// That request's piggyback_correlation. [correlation, 0 to 2^64 - 1]
 	PiggybackCorrelation uint64 `protobuf:"varint,7,opt,name=piggyback_correlation,json=piggybackCorrelation,proto3" json:"piggyback_correlation,omitempty"`
-	// Set in the first reply of a stream if the server knows ProduceRequest.piggyback. An older server would ignore it.
+	// Set in the first reply of a stream if the server takes ProduceRequest.piggyback.
 	AcceptsPiggyback bool `protobuf:"varint,8,opt,name=accepts_piggyback,json=acceptsPiggyback,proto3" json:"accepts_piggyback,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -2756,8 +2754,8 @@ type SessionHello struct {
 	// The most unanswered checks that this session accepts, from all nodes together. The broker's setting (64) applies
 	// if this is 0 or higher than that setting. [checks, 0 to 10,000]
 	ChecksMax uint32 `protobuf:"varint,5,opt,name=checks_max,json=checksMax,proto3" json:"checks_max,omitempty"`
-	// How often the server sends a heartbeat, so that the client can notice a silent connection; 0 = never. A server
-	// before 0.4.0 sends none. [ms, 0 or 1,000 to 60,000]
+	// How often the server sends a heartbeat, so that the client can notice a silent connection; 0 = never.
+	// [ms, 0 or 1,000 to 60,000]
 	HeartbeatMs   uint32 `protobuf:"varint,6,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3358,8 +3356,7 @@ type SubscribeStart struct {
 	// broker redelivers those after it. [records, 0 to 1,024]
 	KeyRecordsMax uint32 `protobuf:"varint,7,opt,name=key_records_max,json=keyRecordsMax,proto3" json:"key_records_max,omitempty"`
 	// True: a lease that expires uses no attempt. Its messages are due at once and become suspects (Delivery.suspect);
-	// only the expiry of a lease marked with ExtendRequest.begin_attempt counts. Ignored while a node runs an older
-	// version.
+	// only the expiry of a lease marked with ExtendRequest.begin_attempt counts.
 	RefundExpired bool `protobuf:"varint,8,opt,name=refund_expired,json=refundExpired,proto3" json:"refund_expired,omitempty"`
 	// The time for START_AT_TIME; otherwise 0. [Unix ms, 0 to 2^52]
 	StartAtTimeMs int64 `protobuf:"varint,9,opt,name=start_at_time_ms,json=startAtTimeMs,proto3" json:"start_at_time_ms,omitempty"`
@@ -3377,7 +3374,7 @@ type SubscribeStart struct {
 	// As SessionHello.heartbeat_ms. [ms, 0 or 1,000 to 60,000]
 	HeartbeatMs uint32 `protobuf:"varint,15,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	// The work that this consumer does, the same on all its streams. A consumer that sets it must read
-	// SubscribeReply.handler_conflict. A consumer without it is compared with no other. Servers before 0.4.0 ignore it.
+	// SubscribeReply.handler_conflict. A consumer without it is compared with no other.
 	Handler       *Handler `protobuf:"bytes,14,opt,name=handler,proto3" json:"handler,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3679,8 +3676,8 @@ type Credit struct {
 	// Additional bytes of encoded records. One delivery may exceed the remaining credit. [bytes, 0 to 1,073,741,824]
 	RecordBytes uint64 `protobuf:"varint,2,opt,name=record_bytes,json=recordBytes,proto3" json:"record_bytes,omitempty"`
 	// From now on, this replaces SubscribeStart.key_records_max, with the same duties; 0 = no change. Such leases also
-	// reserve fencing tokens: the n-th message (from 0) of a key in one lease has the token Delivery.lease + n. Ignored
-	// while a node or the gateway runs a version before 0.7.0. [records, 0 to 1,024]
+	// reserve fencing tokens: the n-th message (from 0) of a key in one lease has the token Delivery.lease + n.
+	// [records, 0 to 1,024]
 	KeyRunMax     uint32 `protobuf:"varint,3,opt,name=key_run_max,json=keyRunMax,proto3" json:"key_run_max,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3945,7 +3942,6 @@ type Delivery struct {
 	// In a repair: do not reject such a message, but handle it without sending that.
 	SkipHeld bool `protobuf:"varint,21,opt,name=skip_held,json=skipHeld,proto3" json:"skip_held,omitempty"`
 	// Whether a failure of this attempt makes the messages dead letters, by the group's retry policy at their delivery.
-	// A node before 0.6.0 never sets it.
 	LastAttempt bool `protobuf:"varint,22,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
 	// The cluster that a mirror copied these messages from, with their ids; empty if they were published here. No
 	// producer can set it. [name, 0 to 63 bytes]
@@ -4888,7 +4884,7 @@ type ExtendRequest struct {
 	// The new lease duration, counted from now. [ms, 1,000 to 43,200,000]
 	LeaseMs uint32 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	// True: the handler of these messages starts now, with no other message running in the consumer. If the lease then
-	// expires, it counts as an attempt in spite of refund_expired. Ignored while a node runs an older version.
+	// expires, it counts as an attempt in spite of refund_expired.
 	BeginAttempt  bool `protobuf:"varint,4,opt,name=begin_attempt,json=beginAttempt,proto3" json:"begin_attempt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4954,8 +4950,7 @@ func (x *ExtendRequest) GetBeginAttempt() bool {
 
 // Returns unhandled messages. They are due at once, and their next delivery has the same attempt number; a release
 // never makes a dead letter. On a key-ordered topic, later messages of their keys leave the lease too. Repeating it
-// changes nothing (the result may be LOST). While a node runs an older version, the lease is cut to one second instead,
-// and its expiry counts as an attempt.
+// changes nothing (the result may be LOST).
 type ReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the consumer group. [name, 1 to 255 bytes]
@@ -5011,7 +5006,6 @@ func (x *ReleaseRequest) GetRanges() []*LeasedRange {
 }
 
 // Like ReleaseRequest, for messages whose handler asks to wait. They keep their key locks and are no longer suspects.
-// It changes nothing on a server before 0.7.0 (UNIMPLEMENTED), or while a node is that old (UPGRADE_UNFINISHED).
 type PostponeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the consumer group. [name, 1 to 255 bytes]
@@ -5341,7 +5335,7 @@ type RouteReply struct {
 	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// True if the responding node honours the metadata key `tallymq-forward`.
 	Forwards bool `protobuf:"varint,6,opt,name=forwards,proto3" json:"forwards,omitempty"`
-	// Name of the responding node; empty from a gateway, and before 0.5.0. [text, 0 to 63 bytes]
+	// Name of the responding node; empty from a gateway. [text, 0 to 63 bytes]
 	Node string `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
 	// Not 0 if the responding server has WatchRoutes. On that stream, the next reply comes within this time.
 	// [ms, 0 to 30,000]
