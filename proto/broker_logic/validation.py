@@ -144,3 +144,9 @@ def bits_of(raw: bytes, field: str) -> int:
 def bits_to_bytes(bits: int) -> bytes:
     """Encode a bit set as little-endian bytes."""
     return bits.to_bytes((bits.bit_length() + 7) // 8, "little")
+
+
+def check_database(database: str) -> None:
+    """Raise Refused unless this is the id of a database."""
+    if not re.fullmatch("(?!0{16})[0-9a-f]{32}", database):
+        raise Refused(Error.MALFORMED_REQUEST, "database must be two XXH64 hashes, as 32 lower-case hex digits")

@@ -18,6 +18,7 @@ from tallymq._base.tasks import end_tasks
 from tallymq._consume.credit import Credit, Prefetch
 from tallymq._consume.dead_letter_log import DeadLetterLog
 from tallymq._consume.failures import FailedKeys
+from tallymq._consume.group_claim import GroupClaim
 from tallymq._consume.groups import join_group
 from tallymq._consume.leases import LeaseCalls, Leased, Nack, OutcomeBatcher
 from tallymq._consume.lost_leases import LostLeases
@@ -55,10 +56,11 @@ class Taker(Protocol):
 class Buffer:
     """The messages that are leased to one consumer. Use it only on the engine's loop."""
 
-    def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, taker: Taker) -> None:
+    def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, taker: Taker, claim: GroupClaim | None) -> None:
         self._cluster = cluster
         self._spec = spec
         self._taker = taker
+        self._claim = claim
         self._has_inbox = spec.source is not None
         """Without an inbox, a program notices what a crash repeats. So its runs stay short, and no ack lingers."""
         self.prefetch = Prefetch(spec)
@@ -92,13 +94,25 @@ class Buffer:
         await join_group(self._cluster, self._spec, self._calls, shards, deadline)
         self._watcher = asyncio.create_task(self._watch_buffer())
         self._tasks.append(asyncio.create_task(self._lost.watch_loop()))
+        if self._claim is not None:
+            self._claim.start(self._obey)
         self.subscription.start(has_position=not self._spec.from_start)
+
+    def _obey(self, must_wait: bool) -> None:
+        """Follow the claim: receive nothing and give back what has not begun, or go on."""
+        self.subscription.set_barred(is_barred=must_wait)
+        if must_wait:
+            self.release(self.waiting())
+            for work in [work for work in self.held.values() if work.running]:
+                self._release_rest(work)
 
     async def stop(self) -> None:
         """Stop receiving, and release the waiting messages. The leases of running messages are still extended."""
         if self._watcher is not None:
             await end_tasks([self._watcher])
         await self.subscription.close()
+        if self._claim is not None:
+            await self._claim.close()
         self._cluster.mailbox.open()
         self.release(self.waiting())
 
@@ -132,7 +146,7 @@ class Buffer:
                 work.compressed = record
             credit.received(work.size)
             self.held[leased] = work
-            if is_abandoned:
+            if is_abandoned or self.subscription.is_barred:
                 self.release([work])
             elif has_runs:
                 self._add_to_run(work)

@@ -18,6 +18,7 @@ from tallymq._consume.blocked import BlockedMessages
 from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
 from tallymq._consume.final_failures import FinalFailures
+from tallymq._consume.group_claim import GroupClaims
 from tallymq._consume.group_commit import GroupCommit
 from tallymq._consume.handlers import Worker, describe_error
 from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage, NoConnection, RunAlone
@@ -47,13 +48,13 @@ _POOL_HINT = (
 class Consumer:
     """Runs the handler of one `@consumer` on `concurrency` workers. Use it only on the engine's loop."""
 
-    streams = 1
-
-    def __init__(self, engine: Engine, spec: ConsumerSpec, isolation: Isolation) -> None:
+    def __init__(self, engine: Engine, spec: ConsumerSpec, isolation: Isolation, claims: GroupClaims) -> None:
         self._cluster = cluster = engine.cluster
         self._spec = spec
         self._isolation = isolation
-        self._buffer = BroadcastBuffer(cluster, spec) if spec.broadcast else Buffer(cluster, spec, self)
+        self._claim = claims.new(spec.group, spec.topic, spec.source)
+        self._buffer = BroadcastBuffer(cluster, spec) if spec.broadcast else Buffer(cluster, spec, self, self._claim)
+        self._has_reached_database = False
         locked: set[str] = set()
         self._workers = [Worker(spec, number, locked, cluster.mailbox) for number in range(spec.concurrency)]
         self._reserved: dict[Worker, Sequence[Work]] = {}
@@ -83,6 +84,11 @@ class Consumer:
         await self._buffer.start(shards, deadline)
         self._spec.peers.update(self._workers)
         self._tasks += [asyncio.create_task(self._work(worker)) for worker in self._workers]
+
+    @property
+    def streams(self) -> int:
+        """The number of its subscriptions. It has none while its group runs on another database."""
+        return 0 if self._claim is not None and self._claim.must_wait else 1
 
     @property
     def is_settled(self) -> bool:
@@ -136,7 +142,9 @@ class Consumer:
             self._none_busy.clear()
             has_connection = True
             try:
+                await self._claim_first(worker, works)
                 await self._handle_all(worker, works)
+                self._has_reached_database = True
                 self._buffer.end_overdue_runs(works)
             except NoConnection:
                 # If no other worker takes them, the buffer releases them to the rest of the group.
@@ -153,6 +161,19 @@ class Consumer:
                 await self._outage.reconnect(worker, works[0].message)
                 self._reconnecting -= 1
             self._buffer.subscription.update()
+
+    async def _claim_first(self, worker: Worker, works: list[Work]) -> None:
+        """If the database was down at the start, claim the group before it gets a message. It may be a copy.
+
+        A database that takes messages but cannot be identified delays only the first ones.
+        """
+        if self._claim is None or self._claim.has_asked or self._has_reached_database:
+            return
+        self._reserved[worker] = works
+        await self._claim.catch_up()
+        del self._reserved[worker]
+        if self._claim.must_wait:
+            self._buffer.release(self._buffer.waiting())
 
     async def _handle_all(self, worker: Worker, works: list[Work]) -> None:
         """Handle several messages together. If that fails, split them, so that only a bad message fails."""

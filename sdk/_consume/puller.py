@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from tallymq._base.settings import SETTLE_S_MIN
 from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
+from tallymq._consume.group_claim import GroupClaim
 from tallymq._consume.handlers import describe_error
 from tallymq._consume.leases import Nack, cut_reason
 from tallymq._consume.received import Work
@@ -71,7 +72,9 @@ class Puller:
     A puller is *stopped* once it hands over no more messages, and *finished* once the program also holds none.
     """
 
-    def __init__(self, cluster: ClusterAccess, spec: PullSpec, on_finished: Callable[[Puller], None]) -> None:
+    def __init__(
+        self, cluster: ClusterAccess, spec: PullSpec, claim: GroupClaim | None, on_finished: Callable[[Puller], None]
+    ) -> None:
         self._cluster = cluster
         self._loop = cluster.loop
         self._spec = spec
@@ -79,7 +82,10 @@ class Puller:
         self._on_finished = on_finished
         self._pid = os.getpid()
         consumer = spec.consumer
-        self._buffer = BroadcastBuffer(cluster, consumer) if consumer.broadcast else Buffer(cluster, consumer, self)
+        self._buffer = (
+            BroadcastBuffer(cluster, consumer) if consumer.broadcast else Buffer(cluster, consumer, self, claim)
+        )
+        self._claim = claim
         self._buffer.prefetch.limit(spec.limit)
         self._left = spec.limit
         self._holding: dict[Work, asyncio.TimerHandle | None] = {}
@@ -274,6 +280,11 @@ class Puller:
     def is_finished(self) -> bool:
         """Whether nothing is left to do. Thread-safe."""
         return self._finishing is not None and self._finishing.done()
+
+    @property
+    def streams(self) -> int:
+        """The number of its subscriptions. Thread-safe."""
+        return 0 if self.is_stopped or (self._claim is not None and self._claim.must_wait) else 1
 
     @property
     def is_settled(self) -> bool:

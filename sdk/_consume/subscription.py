@@ -78,6 +78,9 @@ class Subscription:
         self._no_streams = asyncio.Event()
         self._draining: dict[Credit, asyncio.Event] = {}
         self._resumed = asyncio.Event()
+        self._was_paused = True
+        self.is_barred = False
+        """Whether the streams stay closed, whatever `pause` and `resume` ask for."""
         self._topic_is_missing = False
         self._per_node = PerNode(cluster.leaders, self._serve, f"Subscription to {spec.topic}", self._drain)
 
@@ -89,7 +92,7 @@ class Subscription:
         """
         if has_position:
             self._start.start_at = messaging_pb2.START_AT_EARLIEST
-        self._resumed.set()
+        self.resume()
         self._per_node.start()
 
     def update(self) -> None:
@@ -120,12 +123,23 @@ class Subscription:
 
     async def pause(self) -> None:
         """End the streams, and with them their unused credit. Return once the deliveries in flight have arrived."""
-        if self._resumed.is_set():
+        self._was_paused = True
+        self._open_or_close()
+        if self._streams:
+            await self._no_streams.wait()
+
+    def set_barred(self, *, is_barred: bool) -> None:
+        """End the streams because the group runs on another database, or allow them again."""
+        self.is_barred = is_barred
+        self._open_or_close()
+
+    def _open_or_close(self) -> None:
+        if not (self._was_paused or self.is_barred):
+            self._resumed.set()
+        elif self._resumed.is_set():
             self._resumed.clear()
             for credit in self._streams:
                 self._half_close(credit)
-        if self._streams:
-            await self._no_streams.wait()
 
     def _half_close(self, credit: Credit) -> None:
         credit.stop()
@@ -142,7 +156,8 @@ class Subscription:
 
     def resume(self) -> None:
         """Open the streams again."""
-        self._resumed.set()
+        self._was_paused = False
+        self._open_or_close()
 
     async def close(self) -> None:
         """Pause for good."""

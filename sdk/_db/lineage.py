@@ -151,6 +151,13 @@ def periods_by_database() -> Generator[Statement, Rows, dict[int, Period]]:
     return {int(text(name), 16): Period(number(first_ms), number(last_ms)) for name, first_ms, last_ms in found.rows}
 
 
+def latest_servers() -> Generator[Statement, Rows, dict[str, Period]]:
+    """Return the rows of the last servers, by their names. The broker compares them between a group's consumers."""
+    sql = "SELECT producer_group, token, until_ms FROM tallymq_relay WHERE owner = ? ORDER BY until_ms DESC LIMIT 8"
+    found = yield Statement(sql, [_SERVER])
+    return {text(name): Period(number(first_ms), number(last_ms)) for name, first_ms, last_ms in found.rows}
+
+
 def note_foreign(dialect: str, group: str, stamp: Stamp) -> Plain:
     """Record, for `tallymq doctor`, that a check of this group was about another database."""
     yield from begin(dialect)

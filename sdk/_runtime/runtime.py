@@ -19,6 +19,7 @@ from tallymq._base.settings import SETTLE_S_MIN, Settings
 from tallymq._base.tasks import complete_all, finish_within, stop_tasks
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
+from tallymq._consume.group_claim import GroupClaims
 from tallymq._consume.handlers import Worker
 from tallymq._consume.interceptor import Consuming, Interceptor
 from tallymq._consume.isolation import Isolation
@@ -160,6 +161,8 @@ class Runtime:
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
         self._upkeep = Upkeep(self.cluster)
+        self.group_claims = GroupClaims(self.cluster)
+        self._receivers_with_inbox: set[tuple[str, str]] = set()
         self._started: dict[int, Consuming] = {}
         self._unstarted: dict[int, str] = {}
         """Why the check for a rename keeps a consumer from starting, by the consumer's number."""
@@ -267,6 +270,7 @@ class Runtime:
             else:
                 self._unstarted.pop(number, None)
                 await self._start_consumer(number, spec, deadline)
+        await self.group_claims.wait_for_first_tries(probe_s())
         if postponed is not None:
             raise postponed
 
@@ -276,7 +280,7 @@ class Runtime:
         pool = spec.source and spec.source.pool
         spec = replace(spec, sender=sender, interceptor=interceptor, keepalive=self._registry._keepalive)
         spec = replace(spec, pool_queue=self._pool_queues.get(pool), peers=self._peers[pool])
-        make = partial(Consumer, self.engine, spec, self._isolation)
+        make = partial(Consumer, self.engine, spec, self._isolation, self.group_claims)
         consumer = interceptor.consumer(make, self.engine, self._background_sql)
         await consumer.start(deadline)
         self._started[number] = consumer
@@ -306,7 +310,7 @@ class Runtime:
         if self._closing is not None:
             return CLOSED if self._closing.done() else CLOSING
         consumers = list(self._started.values())
-        parts = [consumer.health() for consumer in consumers]
+        parts = [consumer.health() for consumer in consumers] + self.group_claims.health()
         if not self._has_started or len(consumers) < len(self._registry.consumers):
             parts += [NOT_STARTED, Health(is_live=True, problems=tuple(self._unstarted.values()))]
         if self._sessions is not None and not self._sessions.is_open:
@@ -336,7 +340,11 @@ class Runtime:
 
     async def pull(self, spec: PullSpec) -> Puller:
         """Start the engine's side of one receive(). Raises TallyError."""
-        puller = Puller(self.cluster, spec, self._pullers.discard)
+        place = (spec.consumer.group, spec.consumer.topic)
+        # A single poll would end before the broker could compare its database with the others.
+        has_inbox = place in self._receivers_with_inbox and spec.limit is None
+        claim = self.group_claims.new(*place, self._registry.checker) if has_inbox else None
+        puller = Puller(self.cluster, spec, claim, self._pullers.discard)
         await puller.start()
         if self._closing is not None:
             await puller.close()
@@ -348,6 +356,10 @@ class Runtime:
         """Tell the outbox shipper that a topic which is created on first use exists now. See `Shipper.retry_topic`."""
         if self._shipper is not None:
             self._shipper.retry_topic(topic)
+
+    async def note_inbox(self, group: str, topic: str) -> None:
+        """Note that a receiver will write inbox rows to the checker's database, and so must claim its group."""
+        self._receivers_with_inbox.add((group, topic))
 
     async def keep_inbox(self, group: str, topic: str) -> None:
         """Start the upkeep of the inbox rows that a receiver writes to the checker's database.
@@ -506,7 +518,7 @@ class Runtime:
     def _is_settled(self, streams: int) -> bool:
         """Return whether the client has no work in progress, given its number of listening streams. Thread-safe."""
         expected = sum(each.streams for each in self._started.values()) + (self._sessions is not None)
-        expected += sum(not each.is_stopped for each in self._pullers)
+        expected += sum(each.streams for each in self._pullers) + self.group_claims.open_calls
         consuming = all(consumer.is_settled for consumer in self._started.values())
         consuming = consuming and all(puller.is_settled for puller in self._pullers)
         if self._shipper is not None and not self._shipper.is_settled:
@@ -552,7 +564,7 @@ class Runtime:
         if self._home is not None:
             await self._home.close()
         runners = [each for each in (self._reader, self._background_sql) if each is not None]
-        await finish_within(settle_s(), (each.close() for each in runners))
+        await finish_within(settle_s(), [self.group_claims.close(), *(each.close() for each in runners)])
         # The runners have stopped their executors, so the pools are closed on the threads of the check functions.
         sources = {self._registry.checker, *(spec.source for spec in self._registry.consumers)}
         await finish_within(settle_s(), (each.close(self._for_functions) for each in sources if each is not None))

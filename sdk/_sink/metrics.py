@@ -19,7 +19,7 @@ CHECK_S = 15.0
 CHECK_TIMEOUT_S = 30.0
 WARN_S = 60.0
 METRICS = {
-    "tallymq_sink_up": ("gauge", "1 if the sink has joined its group and the last check of the database succeeded"),
+    "tallymq_sink_up": ("gauge", "1 if the sink may receive and the last check of the database succeeded"),
     "tallymq_sink_applied_total": ("counter", "Messages whose statements this sink has committed"),
     "tallymq_sink_duplicates_total": ("counter", "Messages that the inbox had already"),
     "tallymq_sink_failed_total": ("counter", "Failed attempts that were left to the retry policy"),
@@ -37,6 +37,8 @@ class Metrics:
         self._problem = ""
         self._warn_time = 0.0
         self.has_joined = False
+        self.must_wait: Callable[[], bool] = lambda: False
+        """Returns whether the group runs on another database."""
 
     def count(self, outcome: Outcome, count: int) -> None:
         """Record what became of messages."""
@@ -72,4 +74,6 @@ class Metrics:
         """Return why the sink is unhealthy, or an empty string."""
         if not self.has_joined:
             return "The sink has not joined its group."
+        if self.must_wait():
+            return "The sink waits, because its group runs on another database. The log names both databases."
         return "Messages cannot be applied to the database." if self._problem else ""

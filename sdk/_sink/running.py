@@ -18,6 +18,7 @@ from tallymq._db.steps import Plain, Rows, Statement
 from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.sql.pruning import horizons_for_consumer
 from tallymq._relay.database import Database
+from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.signals import on_sigterm
 from tallymq._sink.handler import Sink
 from tallymq._sink.identity import SinkIdentity
@@ -69,7 +70,8 @@ def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.soc
     )
     end, stack = threading.Event(), contextlib.AsyncExitStack()
 
-    async def monitor(_runtime: object) -> None:
+    async def monitor(runtime: Runtime) -> None:
+        metrics.must_wait = lambda: runtime.group_claims.is_any_waiting
         if listener is not None:
             stack.callback((await MetricsServer(metrics.page, metrics.problem).start(listener)).close)
         watching = asyncio.create_task(metrics.watch(partial(_problem, database, sink, identity)))

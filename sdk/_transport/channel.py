@@ -50,6 +50,7 @@ Reply = TypeVar("Reply", bound=Protobuf)
 
 MESSAGING = "/tallymq.v1.Messaging/"
 ADMIN = "/tallymq.v1.Admin/"
+CLAIM_GROUP = "/tallymq.v1.Broker/ClaimGroup"
 FORWARDING = " (forwarding)"
 """Appended to an address, names the channel on which that node forwards each call to the leader."""
 _CUT = f"Stream reset by remote party, error_code: {ErrorCodes.INTERNAL_ERROR}"

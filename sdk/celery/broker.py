@@ -86,6 +86,8 @@ class Broker:
             self.topics.forget(topic)
             self.topics.ensure(topic, is_broadcast=False)
         client, group = self.client(), options.namespace
+        if options.transactional is not None:
+            client._drive(flows.on_engine(lambda runtime: runtime.note_inbox(group, topic)))
         receiver = client.receive(
             topic,
             group=group,

@@ -8,7 +8,7 @@ Tests use `broker`, which controls the `clock` and injects `faults`. The other m
 - `core` has the lock and the timers, `state` what all parts share, and `shard` the state machine's keys.
 - A client reaches it through `channel` and `streams`.
 - Producers are served by `produce`, `checks` and `cross_shard`.
-- Consumers are served by `consumers`, `groups`, `filters`, `leases` and `broadcast`.
+- Consumers are served by `consumers`, `groups`, `filters`, `leases`, `claims` and `broadcast`.
 - `admin` and `transactions` answer `tally.admin`.
 
 Example:

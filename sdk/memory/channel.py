@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._transport.channel import MESSAGING, Channels, NodeChannel, OpenStream, Reply
+from tallymq._transport.channel import CLAIM_GROUP, MESSAGING, Channels, NodeChannel, OpenStream, Reply
 from tallymq.exceptions import SimulatedCrash, Unavailable
 from tallymq.memory.core import Core
 from tallymq.memory.streams import ReplyQueue, StreamHandler
@@ -56,7 +56,7 @@ class MemoryChannel(NodeChannel):
 
     async def unary(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
         """Make one call. Raises TallyError."""
-        if path == MESSAGING + "Read":
+        if path in (MESSAGING + "Read", CLAIM_GROUP):
             return await self._long_poll(path, request, reply_type)
         reply = self._core.answer(path, request.SerializeToString())
         return reply_type.FromString(reply.SerializeToString())

@@ -15,12 +15,13 @@ from typing import Protocol
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.records import check_name
-from tallymq._transport.channel import ADMIN, MESSAGING
+from tallymq._transport.channel import ADMIN, CLAIM_GROUP, MESSAGING
 from tallymq.exceptions import ConfigurationError, Unavailable, error_of_refusal
 from tallymq.memory import cross_shard, groups
 from tallymq.memory.admin import Admin
 from tallymq.memory.broadcast import Reading
 from tallymq.memory.checks import Checks, Session
+from tallymq.memory.claims import Claiming
 from tallymq.memory.consumers import Consumers, Subscription
 from tallymq.memory.leases import acknowledge, extend, negative_acknowledge, postpone, release
 from tallymq.memory.produce import ProduceStream, fence_source
@@ -30,6 +31,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.decoding import claimed_filter
 from tallymq.proto.broker_logic.encoding import route_reply, to_message
 from tallymq.proto.broker_logic.errors import Refused
+from tallymq.proto.broker_logic.group_claims import GroupClaims
 from tallymq.proto.broker_logic.model import NodeAddress, Route, ShardLeader
 from tallymq.txn.model.commands import Expire
 from tallymq.txn.model.outcomes import Expired
@@ -69,6 +71,7 @@ class Core:
         self.state = state
         self.consumers = Consumers(self.state)
         self.checks = Checks(self.state)
+        self.claims = GroupClaims()
         self.admin = Admin(self.state, self.consumers, self.checks)
 
     @contextlib.contextmanager
@@ -92,8 +95,13 @@ class Core:
         self.consumers.deliver()
         for reading in [each for each in self.state.streams if isinstance(each, Reading)]:
             reading.serve()
+        claims = [each for each in self.state.streams if isinstance(each, Claiming)]
+        # One reply may be news for the other calls.
+        while any(each.serve() for each in claims):
+            pass
         view = self.state.shard.view
-        times = (lookup.next_timer_ms(view), lookup.next_check_ms(view), cross_shard.next_ms(self.state))
+        times = [lookup.next_timer_ms(view), lookup.next_check_ms(view), cross_shard.next_ms(self.state)]
+        times += [each.due_ms for each in claims]
         due_ms = min((each for each in (*times, *self.state.throttled.values()) if each), default=0)
         if due_ms and (self.state.armed_ms == 0 or due_ms < self.state.armed_ms):
             self.state.armed_ms = due_ms
@@ -249,6 +257,7 @@ _HANDLERS: dict[str, Callable[[Core, ReplyQueue], StreamHandler]] = {
     MESSAGING + "Session": lambda core, replies: Session(core.state, core.checks, replies),
     MESSAGING + "Subscribe": lambda core, replies: Subscription(core.state, core.consumers, replies),
     MESSAGING + "Read": lambda core, replies: Reading(core.state, replies),
+    CLAIM_GROUP: lambda core, replies: Claiming(core.state, core.claims, replies),
 }
 _CALLS: dict[str, Callable[[State, bytes], Protobuf]] = {
     MESSAGING + "FenceSource": fence_source,

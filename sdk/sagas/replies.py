@@ -62,7 +62,8 @@ class Replies:
     @property
     def streams(self) -> int:
         """See `Consuming`."""
-        return int(self._consumer is not None)
+        consumer = self._consumer
+        return 0 if consumer is None else consumer.streams
 
     @property
     def is_settled(self) -> bool:
@@ -91,7 +92,8 @@ class Replies:
             )
         await self._join_or_leave(deadline)
         self._tasks.append(asyncio.create_task(self._run()))
-        self._tasks.append(asyncio.create_task(self.sweep.run(lambda: self._consumer is not None)))
+        # A copy of the database, whose consumer waits, must not drive its stale sagas on.
+        self._tasks.append(asyncio.create_task(self.sweep.run(lambda: self.streams > 0)))
 
     def wake(self) -> None:
         """Poll now: the callbacks of this or another process have changed. Thread-safe."""

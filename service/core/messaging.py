@@ -8,12 +8,12 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from tallymq.proto.broker_logic.group_claims import Claim, Verdict
 from tallymq.proto.broker_logic.handler_conflicts import Handler, HandlerConflict
 from tallymq.proto.broker_logic.model import Accepted, ConsumerOptions, Delivered, Frame, HalfFrame, Handle, Route
 from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_fetch
-from tallymq.service.core.consume.database_claims import Claim, Verdict
 from tallymq.service.core.consume.filter_holds import FilterHolds
 from tallymq.service.core.consume.presence import Usage
 from tallymq.service.core.errors import Error, Refused

@@ -10,6 +10,6 @@ Start with `consumers`, and then read `delivery`. The replicated rules are in `t
 - Groups: `groups` creates them, `positions` sets where they start, and `presence` knows which have consumers.
 - Agreement within a group: each server reports its `filter_holds` and `handler_watches`. The metadata shard's leader
   compares them in `filter_claims` and `handler_registry`. `unfiltered` knows the consumers that state no filter.
-  Consumers with an inbox call `database_claims` themselves, and `database_rivals` says which of them must wait.
+  Consumers with an inbox call `database_claims` themselves, which says whether they must wait for another database.
 - Other reads: `queue_reads` for broadcasts, and `dead_letter_reads`.
 """

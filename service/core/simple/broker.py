@@ -14,6 +14,7 @@ from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.errors import Error, Refused, clipped
 from tallymq.proto.broker_logic.filters import filter_of
+from tallymq.proto.broker_logic.group_claims import UNDECIDED, Claim, Verdict
 from tallymq.proto.broker_logic.model import ConsumerOptions, Ranges, SessionOptions
 from tallymq.proto.broker_logic.reserved_groups import reserved_group
 from tallymq.proto.broker_logic.validation import (
@@ -27,7 +28,6 @@ from tallymq.proto.broker_logic.validation import (
 )
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
-from tallymq.service.core.consume.database_claims import UNDECIDED, Claim, Verdict
 from tallymq.service.core.forwarding.broadcast import Broadcasts
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.messaging import Messaging

@@ -8,12 +8,11 @@ from functools import partial
 from msgspec.structs import asdict
 
 from tallymq.proto import broker_pb2
+from tallymq.proto.broker_logic.group_claims import claim_of, verdict_message
 from tallymq.proto.broker_logic.validation import check_heartbeat, check_items
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
-from tallymq.service.core.consume.database_claims import Claim
-from tallymq.service.core.consume.database_rivals import Database, Heartbeats
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.batches import TRANSACTIONS_MAX, run_batch
 from tallymq.service.core.simple.errors import check_transaction_size
@@ -170,13 +169,11 @@ class _Handlers:
     async def claim_group(
         self, request: broker_pb2.ClaimGroupRequest, principal: Principal
     ) -> broker_pb2.ClaimGroupReply:
-        given = request.database
-        servers = tuple(Heartbeats(each.row, each.first_time_ms, each.last_time_ms) for each in given.servers)
-        claim = Claim(Database(given.dialect, given.name, given.id), servers, request.is_fresh, request.token)
+        claim = claim_of(request)
         verdict = await self._simple.claim_group(
             principal, request.topic, request.consumer_group, claim, request.wait_ms
         )
-        return broker_pb2.ClaimGroupReply(**asdict(verdict))
+        return verdict_message(verdict)
 
     async def read(self, request: broker_pb2.BroadcastRequest, principal: Principal) -> broker_pb2.BroadcastReply:
         given = {field.name: getattr(request, field.name) for field in request.DESCRIPTOR.fields}

@@ -257,3 +257,16 @@ def test_what_celery_sends_for_a_task_does_not_join_its_leftover_transaction(sho
     assert shop.sent() == ["callback", "chord body", "errback", "next link", "replacement"]
     assert "has left its session open" in caplog.text
     assert "4 tasks were not sent" in caplog.text
+
+
+def test_a_worker_on_a_copy_of_the_database_gets_no_task(shop, memory_broker, bank):
+    url = f"sqlite:///{bank('staging')}"
+    with Tally(memory_broker.url, group="staging", checker=url) as tally:
+        memory_broker.wait_until_idle()
+        staging = Shop(memory_broker, tally, sessionmaker(engine := create_engine(url)))
+        with staging.app, staging.connection:
+            wait_for("the copy to wait", lambda: any("another database" in each for each in tally.health().problems))
+            for number in range(8):
+                shop.app.send_task(str(number))
+            assert len(shop.sent()) == 8
+    engine.dispose()

@@ -9,7 +9,8 @@ from tallymq._relay.database import Database
 from tallymq._sink.drivers import driver_of
 from tallymq._sink.identity import SinkIdentity
 from tallymq._sink.targets import Statements, Table
-from tests.support.sdk.relay import every_dialect
+from tests.support.ports import free_port
+from tests.support.sdk.relay import every_dialect, scrape
 from tests.support.waiting import wait_for
 
 INSERT = "INSERT INTO item (n, note) VALUES (:n, 'private')"
@@ -76,3 +77,19 @@ def test_a_sink_that_outlives_a_restart_of_its_database_takes_the_new_name(start
         after = name_of(shop.url)
         assert after != before
         wait_for("the new name", lambda: after in names())
+
+
+@pytest.mark.long
+def test_a_sink_on_a_second_database_waits(start, shop, cluster, topic, tmp_path):
+    copy = shutil.copy(tmp_path / "bank.db", tmp_path / "staging.db")
+    port = free_port()
+    start(topic, "--into", "item")
+    wait_for("the first sink", lambda: "Applying" in (tmp_path / "log").read_text())
+    start(topic, f"sqlite:///{copy}", "--into", "item", "--listen-http", f"127.0.0.1:{port}")
+    wait_for("the second sink", lambda: (tmp_path / "log").read_text().count("Applying") == 2)
+    assert "runs on another database" in (tmp_path / "log").read_text()
+    assert scrape(port)["tallymq_sink_up"] == 0
+    with Tally(cluster.url) as tally:
+        for number in range(16):
+            tally.publish(topic, {"n": number})
+    wait_for("all rows", lambda: len(shop.ask("SELECT n FROM item")) == 16)

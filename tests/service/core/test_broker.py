@@ -6,15 +6,15 @@ from random import Random
 import pytest
 
 from tallymq.proto.broker_logic.broadcast import ReadOptions
+from tallymq.proto.broker_logic.database_rivals import Database
 from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.group_claims import Claim
 from tallymq.proto.broker_logic.handler_conflicts import Handler
 from tallymq.proto.broker_logic.model import Frame, HalfFrame, Handle, SessionOptions
 from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import load
 from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.consume.database_claims import Claim
-from tallymq.service.core.consume.database_rivals import Database
 from tallymq.service.core.errors import Refused
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.node import now_ms

@@ -18,8 +18,10 @@ from tallymq.memory import admin as memory_admin
 from tallymq.memory import transactions as memory_transactions
 from tallymq.proto import admin_pb2
 from tallymq.proto.broker_logic.broadcast import ReadOptions
+from tallymq.proto.broker_logic.database_rivals import Database
 from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.group_claims import Claim
 from tallymq.proto.broker_logic.handler_conflicts import Handler
 from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, SessionOptions
 from tallymq.proto.broker_logic.purges import Purge
@@ -32,8 +34,6 @@ from tallymq.service.core.access.authorizer import UNRESOLVED, Action, Authorize
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.core.clients.registry import ConnectionFilter
-from tallymq.service.core.consume.database_claims import Claim
-from tallymq.service.core.consume.database_rivals import Database
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.operations.model import Also, Servers

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from tallymq._base.dead_letter_counts import DeadLetterCount, totals_by_group
+from tallymq.proto.broker_logic.group_claims import DatabaseConflict
 from tallymq.proto.broker_logic.handler_conflicts import HandlerConflict
 from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.proto.broker_logic.model import NodeAddress
@@ -32,7 +33,6 @@ from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup
 from tallymq.service.core.clients.expiry import ExpiringCredential
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.consume.database_claims import DatabaseConflict
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.queries.replica_queries import count_dead_letters

@@ -7,7 +7,8 @@ import xxhash
 
 from tallymq.proto import admin_pb2
 from tallymq.proto import broker_pb2 as pb
-from tallymq.service.core.consume import database_claims, database_rivals
+from tallymq.proto.broker_logic import database_rivals, group_claims
+from tallymq.service.core.consume import database_claims
 from tests.support.service.running import SECONDS
 from tests.support.service.streams import error_of
 from tests.support.waiting import until
@@ -29,6 +30,8 @@ def with_heartbeats(own: pb.InboxDatabase, of: pb.InboxDatabase, last_ms: int) -
 PRODUCTION = database("stock.public", "a")
 STAGING = database("stock_staging.public", "a")
 NAMESAKE = database("stock.public", "b")
+SHOP = database("shop", "a", "mysql")
+TENANT = database("acme", "a", "mysql")
 
 
 class Consumer:
@@ -70,7 +73,7 @@ def claims(node) -> database_claims.DatabaseClaims:
 
 
 def stays(node) -> list[database_rivals.Stay]:
-    return list(claims(node)._groups["stock", "orders"].rivals.stays.values())
+    return list(claims(node)._claims._groups["stock", "orders"].rivals.stays.values())
 
 
 async def run_side_by_side(*consumers: Consumer) -> None:
@@ -82,8 +85,8 @@ async def run_side_by_side(*consumers: Consumer) -> None:
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr(database_claims, "RETURN_MS", 60 * MINUTE_MS)
-    monkeypatch.setattr(database_claims, "UNSETTLED_WAIT_S", 60)
+    monkeypatch.setattr(group_claims, "RETURN_MS", 60 * MINUTE_MS)
+    monkeypatch.setattr(group_claims, "UNSETTLED_WAIT_MS", MINUTE_MS)
 
 
 @pytest.mark.parametrize(
@@ -96,8 +99,9 @@ def patient(monkeypatch):
             with_heartbeats(PRODUCTION, PRODUCTION, 60 * MINUTE_MS),
             with_heartbeats(NAMESAKE, PRODUCTION, 54 * MINUTE_MS),
         ),
+        (with_heartbeats(SHOP, SHOP, 0), with_heartbeats(database("shop_staging", "a", "mysql"), SHOP, 0)),
     ],
-    ids=["postgresql", "mysql", "sqlite", "an old copy with the same name"],
+    ids=["postgresql", "mysql", "sqlite", "an old copy with the same name", "a dump in another schema"],
 )
 async def test_a_consumer_on_another_database_waits_from_its_first_call(instant, first, second):
     production, staging = Consumer(instant, first), Consumer(instant, second)
@@ -139,7 +143,7 @@ async def test_a_fresh_copy_with_the_same_name_waits_once_both_servers_have_answ
 
 @pytest.mark.parametrize(
     ("first", "second"),
-    [(PRODUCTION, database("stock.acme", "a")), (database("acme", "a", "mysql"), database("zeta", "a", "mysql"))],
+    [(PRODUCTION, database("stock.acme", "a")), (with_heartbeats(SHOP, SHOP, 0), with_heartbeats(TENANT, TENANT, 0))],
     ids=["postgresql", "mysql"],
 )
 async def test_two_schemas_are_reported_and_neither_waits(instant, first, second):
@@ -194,7 +198,7 @@ async def test_a_database_that_comes_after_a_stop_begins_at_once_and_yields_if_t
 async def test_a_copy_that_reaches_a_new_leader_first_goes_on_waiting(instant):
     production, staging = Consumer(instant, PRODUCTION), Consumer(instant, STAGING)
     await run_side_by_side(production, staging)
-    claims(instant)._groups.clear()
+    claims(instant)._claims.clear()
     assert await staging.must_wait()
     assert not await Consumer(instant, PRODUCTION).must_wait()
 
@@ -203,7 +207,7 @@ async def test_production_keeps_its_rank_at_a_new_leader(instant):
     production, staging = Consumer(instant, PRODUCTION), Consumer(instant, STAGING)
     await production.must_wait()
     rank_ms = stays(instant)[0].rank_ms
-    claims(instant)._groups.clear()
+    claims(instant)._claims.clear()
     await until(lambda: claims(instant)._now_ms > rank_ms)
     await staging.must_wait()
     assert not await production.must_wait()

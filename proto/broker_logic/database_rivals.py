@@ -60,7 +60,7 @@ class _Relation(Enum):
     DIFFERENT = auto()
 
 
-def _relation(one: Database, other: Database) -> _Relation:
+def _relation_by_id(one: Database, other: Database) -> _Relation:
     if one.dialect != other.dialect:
         return _Relation.DIFFERENT
     has_same_server = one.id[_HASH_DIGITS:] == other.id[_HASH_DIGITS:]
@@ -152,7 +152,7 @@ class Rivals:
             return (
                 f"The consumers of {name} on database {stay.database} wait, because the group runs on another "
                 f"database, {stay.waits_for.database}. A copy, such as staging, needs its own group. After a move, "
-                f"they begin at most {KEPT_MS // 60_000} minutes after the last consumer on the old database stops."
+                f"they begin up to {KEPT_MS // 60_000} minutes after the last consumer on the old database stops."
             )
         for other in self.live(now_ms):
             if other.waits_for is None and (other in stay.ran_beside or stay in other.ran_beside):
@@ -176,8 +176,19 @@ class Rivals:
             stay.ran_beside.difference_update(gone)
 
 
+def _relation(one: Stay, other: Stay) -> _Relation:
+    relation = _relation_by_id(one.database, other.database)
+    # A tenant's schema is made by migrations. A dump also carries the heartbeats of its original along.
+    is_copy = _has_heartbeats_of(one, other) != _has_heartbeats_of(other, one)
+    return _Relation.DIFFERENT if relation is _Relation.SCHEMAS and is_copy else relation
+
+
+def _has_heartbeats_of(stay: Stay, other: Stay) -> bool:
+    return any(each.row.startswith(f"server {other.database.id[:_HASH_DIGITS]} ") for each in stay.heartbeats)
+
+
 def _run_side_by_side(senior: Stay, junior: Stay) -> bool:
-    relation = _relation(senior.database, junior.database)
+    relation = _relation(senior, junior)
     if relation is _Relation.DIFFERENT:
         # An outage of the first database must not weaken its claim.
         return senior.has_answered and junior.has_answered
@@ -185,7 +196,7 @@ def _run_side_by_side(senior: Stay, junior: Stay) -> bool:
 
 
 def _keeps_out(senior: Stay, junior: Stay, now_ms: int) -> bool:
-    relation = _relation(senior.database, junior.database)
+    relation = _relation(senior, junior)
     if senior.rank_ms == junior.rank_ms or relation in (_Relation.SAME, _Relation.SCHEMAS):
         return False
     if senior in junior.ran_beside:

@@ -1,0 +1,265 @@
+"""Answers `ClaimGroup`: tells consumers whether their group runs on their database (`database_rivals`).
+
+Each consumer with an inbox keeps such a call open. Its subscriptions and fetches would not do: a busy consumer has
+none, and a waiting one must have none. Nothing is stored. Each reply has a token for the next call, from which a new
+leader learns who came first and who was waiting. The server and `memory://` share this logic.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+import zlib
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import msgspec
+from msgspec import Struct
+
+from tallymq.proto import broker_pb2
+from tallymq.proto.broker_logic.database_rivals import KEPT_MS, RETURN_MS, Database, Heartbeats, Rivals
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.handler_conflicts import CONFLICTS_MAX, printable
+from tallymq.proto.broker_logic.validation import (
+    NAME_BYTES_MAX,
+    WAIT_MS_MAX,
+    check_database,
+    check_name,
+    check_range,
+    check_text,
+)
+
+GROUPS_MAX = 100_000
+"""Pairs of a group and a topic. Beyond that, the one with the oldest call is forgotten."""
+SERVERS_MAX = 8
+DATABASE_NAME_BYTES_MAX = 1_024
+DIALECTS = ("postgresql", "mysql", "sqlite")
+UNSETTLED_WAIT_MS = 2_000
+"""The longest call of a consumer that waits, or that has not confirmed its database in this round."""
+
+
+class Claim(Struct, frozen=True):
+    """A consumer's call. The fields are those of `ClaimGroupRequest` in proto/broker.proto."""
+
+    database: Database
+    servers: tuple[Heartbeats, ...] = ()
+    is_fresh: bool = False
+    token: bytes = b""
+
+
+class Verdict(Struct, frozen=True):
+    """The fields are those of `ClaimGroupReply` in proto/broker.proto."""
+
+    token: bytes
+    must_wait: bool = False
+    problem: str = ""
+    identify_again: bool = False
+
+
+class DatabaseConflict(Struct, frozen=True):
+    """The fields are those of `DatabaseConflict` in proto/admin.proto."""
+
+    group: str
+    topic: str
+    message: str
+
+
+class _Token(Struct, frozen=True):
+    """What a consumer was last told. It is not signed: who may call this may also take the group's messages."""
+
+    epoch: int = 0
+    round: int = 0
+    problem_crc: int = 0
+    rank_ms: int | None = None
+    senior: Database | None = None
+    """The database that the consumer waits for, once the two were seen to run side by side."""
+    senior_rank_ms: int = 0
+
+
+UNDECIDED = Verdict(msgspec.msgpack.encode(_Token()))
+"""Lets a consumer begin while the leader cannot be asked."""
+
+
+@dataclass
+class _Group:
+    name: str
+    """The group and the topic, for people."""
+    called_ms: int = 0
+    epoch: int = field(default_factory=lambda: secrets.randbits(62) + 1)
+    """Tells this record from that of an earlier leader."""
+    rivals: Rivals = field(default_factory=Rivals)
+    outcome: object = None
+    """What the last `judge` has found."""
+    calls: set[OpenClaim] = field(default_factory=set)
+
+    def judge(self, now_ms: int) -> None:
+        """Decide who waits, and wake the open calls if that is news."""
+        self.rivals.judge(now_ms)
+        if (outcome := (self.rivals.round, self.problems(now_ms))) != self.outcome:
+            self.outcome = outcome
+            self.wake()
+
+    def problems(self, now_ms: int) -> set[str]:
+        """Return what is wrong for the consumers on any database."""
+        return {self.rivals.problem(each, self.name, now_ms) for each in self.rivals.live(now_ms)} - {""}
+
+    def wake(self) -> None:
+        """Have the open calls answered."""
+        for call in self.calls:
+            call.wake()
+
+
+class OpenClaim:
+    """One call. Its database has consumers until `close`, and for `RETURN_MS` longer if the call was answered."""
+
+    def __init__(self, group: _Group, claim: Claim, told: _Token, now_ms: int, wake: Callable[[], None]) -> None:
+        self._group = group
+        self._told = told
+        self._is_answered = False
+        self._stay = group.rivals.arrive(_shortened(claim.database), now_ms)
+        self._join(claim, now_ms)
+        group.judge(now_ms)
+        self.wake = wake
+        group.calls.add(self)
+
+    def _join(self, claim: Claim, now_ms: int) -> None:
+        rivals = self._group.rivals
+        stay = self._stay
+        told = self._told
+        stay.calls += 1
+        stay.heartbeats = claim.servers or stay.heartbeats
+        if told.rank_ms is not None:
+            stay.rank_ms = min(stay.rank_ms, told.rank_ms)
+        if (told.epoch, told.round) == (self._group.epoch, rivals.round):
+            stay.has_answered = True
+            stay.is_confirmed |= claim.is_fresh
+        if told.senior is not None and (senior := _shortened(told.senior)) != stay.database:
+            if told.epoch != self._group.epoch:
+                # The copy must go on waiting although production's calls have not reached this leader yet.
+                rivals.recall(senior, told.senior_rank_ms, now_ms)
+            if senior in rivals.stays:
+                stay.ran_beside.add(rivals.stays[senior])
+
+    def patience_ms(self, now_ms: int) -> float:
+        """Return how long the call may wait for `wake`. It is 0 if there is news already."""
+        if self._token(now_ms) != self._told:
+            return 0
+        is_unsettled = self._stay.waits_for is not None or self._must_confirm(now_ms)
+        return UNSETTLED_WAIT_MS if is_unsettled else math.inf
+
+    def answer(self, now_ms: int, *, has_timed_out: bool) -> Verdict:
+        """Return the reply."""
+        self._group.judge(now_ms)
+        self._is_answered = True
+        return Verdict(
+            msgspec.msgpack.encode(self._token(now_ms)),
+            must_wait=self._stay.waits_for is not None,
+            problem=self._problem(now_ms),
+            identify_again=has_timed_out or self._must_confirm(now_ms),
+        )
+
+    def close(self, now_ms: int) -> None:
+        """End the call. Without an answer, its consumer has stopped, so a successor on another database can begin."""
+        self._group.calls.remove(self)
+        self._stay.calls -= 1
+        self._stay.live_until_ms = now_ms + (RETURN_MS if self._is_answered else 0)
+        self._group.judge(now_ms)
+
+    def _token(self, now_ms: int) -> _Token:
+        stay = self._stay
+        senior = stay.waits_for if stay.waits_for in stay.ran_beside else None
+        return _Token(
+            self._group.epoch,
+            self._group.rivals.round,
+            zlib.crc32(self._problem(now_ms).encode()),
+            rank_ms=None if stay.rank_ms == math.inf else int(stay.rank_ms),
+            senior=None if senior is None else senior.database,
+            senior_rank_ms=0 if senior is None else int(senior.rank_ms),
+        )
+
+    def _problem(self, now_ms: int) -> str:
+        return self._group.rivals.problem(self._stay, self._group.name, now_ms)
+
+    def _must_confirm(self, now_ms: int) -> bool:
+        return not self._stay.is_confirmed and len(self._group.rivals.live(now_ms)) > 1
+
+
+class GroupClaims:
+    """The databases of all groups. Callers pass a time that is comparable between leaders."""
+
+    def __init__(self) -> None:
+        self._groups = OrderedDict[tuple[str, str], _Group]()
+        """By group and topic, in the order of their last calls."""
+
+    def open(self, group: str, topic: str, claim: Claim, now_ms: int, wake: Callable[[], None]) -> OpenClaim:
+        """Begin a call, which must be closed. `wake` is called when it has news. Raises Refused."""
+        check_name(group, "consumer_group")
+        check_name(topic, "topic")
+        _check(claim)
+        told = _decode(claim.token)
+        found = self._groups.pop((group, topic), None) or _Group(f"{topic} in group {group}")
+        found.called_ms = now_ms
+        self._forget_idle(now_ms)
+        self._groups[group, topic] = found
+        return OpenClaim(found, claim, told, now_ms, wake)
+
+    def _forget_idle(self, now_ms: int) -> None:
+        while self._groups:
+            oldest = next(iter(self._groups.values()))
+            is_expired = not oldest.calls and oldest.called_ms + WAIT_MS_MAX + RETURN_MS + KEPT_MS < now_ms
+            if len(self._groups) < GROUPS_MAX and not is_expired:
+                return
+            self._groups.popitem(last=False)
+
+    def clear(self) -> None:
+        """Forget everything, and wake the open calls."""
+        for found in self._groups.values():
+            found.wake()
+        self._groups.clear()
+
+    def conflicts(self, now_ms: int) -> list[DatabaseConflict]:
+        """Return one problem of each group and topic that has any."""
+        conflicts = [
+            DatabaseConflict(group, topic, max(problems))
+            for (group, topic), found in self._groups.items()
+            if len(found.rivals.stays) > 1 and (problems := found.problems(now_ms))
+        ]
+        return sorted(conflicts, key=lambda each: (each.group, each.topic))[:CONFLICTS_MAX]
+
+
+def claim_of(request: broker_pb2.ClaimGroupRequest) -> Claim:
+    """Decode a call."""
+    given = request.database
+    servers = tuple(Heartbeats(each.row, each.first_time_ms, each.last_time_ms) for each in given.servers)
+    return Claim(Database(given.dialect, given.name, given.id), servers, request.is_fresh, request.token)
+
+
+def verdict_message(verdict: Verdict) -> broker_pb2.ClaimGroupReply:
+    """Encode a reply."""
+    return broker_pb2.ClaimGroupReply(**msgspec.structs.asdict(verdict))
+
+
+def _check(claim: Claim) -> None:
+    if claim.database.dialect not in DIALECTS:
+        raise Refused(Error.OUT_OF_RANGE, f"database.dialect must be one of {', '.join(DIALECTS)}")
+    check_text(claim.database.name, 0, DATABASE_NAME_BYTES_MAX, "database.name")
+    check_database(claim.database.id)
+    check_range(len(claim.servers), 0, SERVERS_MAX, "the number of database.servers")
+    for server in claim.servers:
+        check_text(server.row, 0, NAME_BYTES_MAX, "database.servers.row")
+
+
+def _decode(token: bytes) -> _Token:
+    try:
+        told = msgspec.msgpack.decode(token, type=_Token) if token else _Token()
+    except msgspec.DecodeError:
+        raise Refused(Error.MALFORMED_REQUEST, "token is not one that ClaimGroup has returned") from None
+    if told.senior is not None:
+        _check(Claim(told.senior))
+    return told
+
+
+def _shortened(database: Database) -> Database:
+    """Keep the end of a long name, which has a file's own name."""
+    return Database(database.dialect, printable(database.name[-NAME_BYTES_MAX:]), database.id)
