@@ -86,7 +86,8 @@ func send(ctx context.Context, store *tallypgx.Store, from string, t transfer) e
 func credit(ctx context.Context, tx pgx.Tx, m *tallymq.Delivery, _ *tallymq.Out) error {
 	var t transfer
 	if err := json.Unmarshal(m.Body, &t); err != nil {
-		return tallymq.Reject(err)
+		// This is retried, because a newer release may be able to read it. The parser's text may quote the body.
+		return fmt.Errorf("the body is no transfer: %T", err)
 	}
 	log.Printf("crediting %d to %s, message %s", t.Amount, t.To, m.ID)
 	return addToBalance(ctx, tx, t.To, t.Amount)

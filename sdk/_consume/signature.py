@@ -15,8 +15,8 @@ from typing import Any
 
 from tallymq._base.callables import function_of, name_of, read_signature
 from tallymq._base.decoding import check_target
-from tallymq.exceptions import ConfigurationError, DecodeError
-from tallymq.types import HalfMessage, Message, Reject
+from tallymq.exceptions import ConfigurationError
+from tallymq.types import HalfMessage, Message
 
 log = logging.getLogger("tallymq")
 
@@ -37,17 +37,15 @@ class Signature:
     """Why the handler gets the message although it seems to ask for a model."""
 
     def arguments(self, messages: Sequence[Message], database: Sequence[object], *, batch: bool) -> list[object]:
-        """Return the arguments of one call. Raises Reject if a body does not fit the model."""
+        """Return the arguments of one call.
+
+        Raises DecodeError if a body does not fit the model. That is no rejection, because during a deployment the next
+        attempt may reach a release that can read the body.
+        """
         given = list(messages) if batch else messages[0]
         if self.model is None:
             return [given, *database]
-        try:
-            bodies = [message.as_(self.model) for message in messages]
-        except DecodeError as error:
-            # A failed batch is retried one message at a time, and the warning is logged then.
-            if len(messages) == 1:
-                log.warning("%s It becomes a dead letter of %s", error.message, messages[0].topic)
-            raise Reject(f"DecodeError: {error.message}") from None
+        bodies = [message.as_(self.model) for message in messages]
         found = [bodies if batch else bodies[0], *database]
         if self.message_at:
             found.insert(self.message_at, given)

@@ -239,7 +239,7 @@ class Registry(ClientDatabases):
 
         If the first parameter is annotated with a dataclass or pydantic model (with `batch`, a list of one), that
         parameter gets the decoded body, and a further parameter annotated `Message` gets the message. A body that does
-        not fit becomes a dead letter at once, and the handler is not called.
+        not fit fails the attempt, and the handler is not called.
 
         Args:
             topic: The topic to consume.

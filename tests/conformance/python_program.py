@@ -266,12 +266,16 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
     async def handle_without_database(message: Message) -> None:
         await handle(message, None)
 
+    async def handle_typed(_values: Values, message: Message, db: Any) -> None:
+        await handle(message, db)
+
+    handler = handle_typed if settings.get("payload") == "values" else handle
     for topic in settings.get("topics") or ():
         tally.declare_topic(topic, order="key", queues=2)
     # In Python, every handler with a database is a participant.
     saga_topics = settings.get("saga_topics") or ()
     for topic in filter(None, (settings["topic"], settings.get("other_topic"), *saga_topics)):
-        tally.consumer(topic, **consumer_options(settings))(handle_without_database if pool is None else handle)
+        tally.consumer(topic, **consumer_options(settings))(handle_without_database if pool is None else handler)
     async with resource(settings.get("resource_ms")), tally:
         await tally.start()
         yield {

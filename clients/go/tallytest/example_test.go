@@ -15,7 +15,10 @@ import (
 func bill(_ context.Context, _ tallysql.Tx, m *tallymq.Delivery, out *tallymq.Out) error {
 	var amount int
 	if err := json.Unmarshal(m.Body, &amount); err != nil {
-		return tallymq.Reject(err)
+		return err
+	}
+	if amount < 0 {
+		return tallymq.Reject(errors.New("negative amount"))
 	}
 	if amount == 0 {
 		return tallymq.Postpone(time.Minute) // The price is not known yet.
@@ -34,7 +37,7 @@ func ExampleHandle() {
 	invoice := handle("100").Published[0]
 	fmt.Println(invoice.Topic, invoice.Key, string(invoice.Body), invoice.Headers)
 	fmt.Println(handle("5000").RetryAfter)
-	fmt.Println(handle("nonsense").Rejected)
+	fmt.Println(handle("-1").Rejected)
 	fmt.Println(handle("0").Postponed)
 	// Output:
 	// invoices lilei {"amount":100} map[content-type:application/json]

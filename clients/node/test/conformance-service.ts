@@ -84,9 +84,10 @@ export async function createService(settings: Start, handler: Handler<unknown>):
     keyRuns: settings.key_runs || undefined,
   };
   const format = settings.payload && FORMATS[settings.payload];
+  const parse = settings.payload === "values" ? parseValues : undefined;
   const register = (tally: Tally) => {
     for (const name of [settings.topic, settings.other_topic])
-      if (name) tally.handle({ name, format }, handler, options);
+      if (name) tally.handle({ name, format, parse }, handler, options);
     for (const name of settings.saga_topics ?? []) tally.handle(name, handler, { ...options, sagaParticipant: true });
   };
   if (settings.resource_ms) {
@@ -98,6 +99,13 @@ export async function createService(settings: Start, handler: Handler<unknown>):
   const limitMs = settings.shutdown_timeout_ms;
   const isStopLimited = limitMs !== undefined;
   return { stack, tally, start: () => tally.start(), close: () => tally.close(limitMs), isStopLimited };
+}
+
+/** Quotes the value at fault, as validators do. */
+function parseValues(json: unknown): unknown {
+  const { id } = json as { id: unknown };
+  if (typeof id !== "bigint") throw new TypeError(`The id ${id} is no integer.`);
+  return json;
 }
 
 export function toPayload({ label, text, values }: Content): { format?: Topic["format"]; payload: unknown } {

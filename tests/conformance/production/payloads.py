@@ -4,7 +4,8 @@ import json
 from datetime import datetime
 from decimal import Decimal
 
-from tests.conformance.production.steps import expect_committed
+from tests.conformance.production.sagas import refuse_call
+from tests.conformance.production.steps import expect_committed, logged_texts
 from tests.conformance.rig import Rig, expect, scenario
 
 TEXTS = ('paid: 李雷 "🙂"\n', "42", '"quoted"')
@@ -66,3 +67,17 @@ def ids_decimals_and_times_stay_exact(rig: Rig) -> None:
         for headers in ({}, {"content-type": "application/json"}):
             values = received(rig, label, body.encode(), headers=headers)["values"]
             expect(f"the values, encoded {label}", meaning_of(values), meaning_of(VALUES))
+
+
+@scenario("payloads")
+def a_body_that_does_not_fit_is_retried_and_never_quoted(rig: Rig) -> None:
+    broker = rig.broker
+    broker.allow_attempts(2)
+    rig.start(payload="values")
+    broker.tally.publish(broker.incoming, VALUES | {"id": "secret"}, key="of-another-type")
+    broker.tally.publish(broker.incoming, b"secret", key="not-json")
+    rig.drain(refuse_call)
+    letters = list(broker.admin.list_dead_letters(broker.group, broker.incoming))
+    expect("the attempts of the dead letters", [letter.attempts for letter in letters], [2, 2])
+    texts = [letter.reason for letter in letters] + logged_texts(rig)
+    expect("the reasons and logs that quote a body", [text for text in texts if "secret" in text], [])

@@ -15,10 +15,11 @@ import pydantic
 import pytest
 
 import tallymq
-from tallymq import AsyncTally, ConfigurationError, Tally
+from tallymq import AsyncTally, ConfigurationError, Retry, Tally
 from tallymq._consume.signature import signature_of
 from tests.support.paths import PYTHON314
 from tests.support.sdk.banks import balance
+from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
     from tallymq import Message, Missing
@@ -163,22 +164,23 @@ def test_a_handler_takes_a_local_model_with_the_message_and_the_database(memory_
     assert (keys, balance(path)) == (["k", "k"], 1_010)
 
 
-def test_a_body_that_does_not_fit_is_a_dead_letter_at_once_and_spares_its_batch(memory_broker, caplog):
+def test_a_body_that_does_not_fit_is_retried_and_spares_its_batch(memory_broker, caplog):
     seen = {}
     with Tally(memory_broker.url) as tally:
         tally.admin.create_topic("t", queues=1)
         for body in (Transfer(Decimal(1)), {"amount": "secret"}, b"\xff", Transfer(Decimal(2))):
             tally.publish("t", body)
 
-        @tally.consumer("t", group="g", batch=10, concurrency=1)
+        @tally.consumer("t", group="g", batch=10, concurrency=1, retry=Retry(3, "1ms"))
         def handle(transfers: Sequence[Transfer], messages: list[Message]):
             seen.update((message.offset, each.amount) for each, message in zip(transfers, messages, strict=True))
 
         tally.start()
+        wait_for("the dead letters", lambda: len(memory_broker.dead_letters("t", "g")) == 2)
         memory_broker.wait_until_idle()
     assert seen == {0: Decimal(1), 3: Decimal(2)}
-    letters = memory_broker.dead_letters("t", "g")
-    assert [each.attempts for each in letters] == [1, 1]
+    letters = sorted(memory_broker.dead_letters("t", "g"), key=lambda each: each.message.offset)
+    assert [each.attempts for each in letters] == [3, 3]
     assert "not a valid Transfer: Invalid decimal string at $.amount" in letters[0].reason
     assert "dead letter" in caplog.text
     assert "secret" not in caplog.text + letters[0].reason

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"time"
 
 	"tallymq.example/tallymq"
@@ -40,7 +41,7 @@ func messageOf(c command) tallymq.Message {
 	return must(tallymq.JSON(c.Topic, c.Key, payload{Label: c.Label}))
 }
 
-func payloadOf(m *tallymq.Delivery, kind string) payload {
+func payloadOf(m *tallymq.Delivery, kind string) (payload, error) {
 	read := payload{Label: m.Key}
 	switch kind {
 	case "text":
@@ -48,11 +49,13 @@ func payloadOf(m *tallymq.Delivery, kind string) payload {
 		read.Text = &text
 	case "values":
 		var typed values
-		check(json.Unmarshal(m.Body, &typed))
+		if err := json.Unmarshal(m.Body, &typed); err != nil {
+			return read, fmt.Errorf("the body has no values: %T", err)
+		}
 		typed.Time = typed.Time.UTC()
 		read.Values = (*quotedValues)(&typed)
 	default:
 		check(json.Unmarshal(m.Body, &read))
 	}
-	return read
+	return read, nil
 }

@@ -152,9 +152,13 @@ func (s service[Tx]) handle(ctx context.Context, tx Tx, m *tallymq.Delivery, out
 	if s.settings.HandlerTimeoutMs != 0 {
 		ctx = context.WithoutCancel(ctx)
 	}
+	content, err := payloadOf(m, s.settings.Payload)
+	if err != nil {
+		return err
+	}
 	handling := event{
 		Event: "handling", ID: fmt.Sprint("h", handlerCalls.Add(1)), Attempt: m.Attempt, TraceID: traceID(ctx),
-		payload: payloadOf(m, s.settings.Payload), LastAttempt: m.LastAttempt, FencingToken: m.FencingToken,
+		payload: content, LastAttempt: m.LastAttempt, FencingToken: m.FencingToken,
 	}
 	if m.Saga != nil {
 		handling.Saga = map[string]any{"id": m.Saga.ID, "phase": m.Saga.Phase, "results": m.Saga.Results}

@@ -16,7 +16,6 @@ import tallymq.Delivery;
 import tallymq.TallyException;
 import tallymq.internal.common.BoundedLog;
 import tallymq.internal.common.Listener;
-import tallymq.internal.common.UnreadableBodyException;
 
 /** A validated method with {@link TallyListener}. */
 record ListenerMethod(
@@ -118,7 +117,10 @@ record ListenerMethod(
         try {
             return Objects.requireNonNull(json.reader().read(delivery.body(), type), "the body is null");
         } catch (IOException | RuntimeException error) {
-            throw new UnreadableBodyException(type, error, json.pathOf(error));
+            // This is no rejection: during a deployment, the next attempt may reach a release that can read the body.
+            // The parser's exception is left out, because its text may quote the body.
+            throw new TallyException("The body cannot be read as %s: %s at %s"
+                    .formatted(type.getTypeName(), error.getClass().getName(), json.pathOf(error)));
         }
     }
 }

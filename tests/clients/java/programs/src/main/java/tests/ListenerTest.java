@@ -58,7 +58,7 @@ class ListenerTest {
     }
 
     static class Typed extends Recording {
-        @TallyListener(topic = "${topic}", tags = "wanted")
+        @TallyListener(topic = "${topic}", tags = "wanted", maxAttempts = 2)
         void receive(List<Line> lines) {
             calls.seen.add(lines);
         }
@@ -74,9 +74,9 @@ class ListenerTest {
             app.send(app.message(List.of(Map.of("due", "secret"))).withTag("wanted"));
             app.send(app.message(lines).withTag("wanted"));
             assertThat(next(app)).isEqualTo(lines);
-            assertThat(app.deadLetterReasons()).contains("cannot be read as", "Unrecognized token");
             App.await("both dead letters", () -> logs.errors().size() == 2);
-            assertThat(logs.has("has rejected", "InvalidFormatException at $[0].due")).isTrue();
+            App.await("the reason", () -> app.deadLetterReasons().contains("InvalidFormatException at $[0].due"));
+            assertThat(app.deadLetterReasons()).contains("cannot be read as").doesNotContain("secret");
             assertThat(logs.events())
                     .map(line -> line.getMessage() + ThrowableProxyUtil.asString(line.getThrowableProxy()))
                     .noneMatch(text -> text.contains("secret"));

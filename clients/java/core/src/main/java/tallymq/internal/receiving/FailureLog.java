@@ -5,7 +5,6 @@ import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.internal.common.BoundedLog;
 import tallymq.internal.common.Problems;
-import tallymq.internal.common.UnreadableBodyException;
 
 /** Logs a listener's failed attempts. A dead letter is an error, which is the level that error trackers report. */
 final class FailureLog {
@@ -16,8 +15,7 @@ final class FailureLog {
         this.subject = "The group " + group;
     }
 
-    void log(Received message, Throwable failure) {
-        Throwable error = failure instanceof UnreadableBodyException unreadable ? unreadable.redacted() : failure;
+    void log(Received message, Throwable error) {
         if (error instanceof RejectException) {
             Problems.LOG.log(Level.WARNING, subject + " has rejected " + message + ": " + reasonOf(error));
         } else if (error instanceof RetryLaterException) {
