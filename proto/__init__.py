@@ -7,7 +7,7 @@ The `*_pb2*` stubs are generated and committed; `make stubs` regenerates them.
   `replicated.proto` in the log. `frames.proto` reads the native API without parsing batches, and `rocketmq.proto` is a
   part of RocketMQ's protocol.
 - Errors and limits: `refusals` is the error table, and `bounds` has the limits that clients must know.
-- Records: `headers`, `slices` of batches, and `backup_records`.
+- Records: `headers`, `slices` of batches, `backup_records`, and what marks the messages of `sagas`.
 - Ids and queues: `derived_ids`, `request_ids`, `key_hashes`, and `favoured_queues` for messages without a key.
 - Security: `access_keys`, `credentials` and `certificates`.
 - Operating a cluster: `lag`, `node_setup` and `zones`.

@@ -23,6 +23,7 @@ from tallymq.proto.broker_logic.rocketmq_properties import is_found_by
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range, check_text
 from tallymq.proto.headers import outbox_id
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
+from tallymq.proto.sagas import REPLIES_ENDING, belongs_to_saga, key_prefix
 from tallymq.txn.consumption.group import present
 from tallymq.txn.messages.delayed_index import message_id
 from tallymq.txn.model import bits, keys
@@ -104,6 +105,7 @@ class Tracer:
     ) -> None:
         self._view, self._read, self._trace, self._shows = view, read, trace, shows
         self._id = bytes.fromhex(trace.key) if _ID.fullmatch(trace.key) else b""
+        self._reply_key_prefix = key_prefix(trace.key).encode()
         self._section, self._record, self._end, self._place = _TOKEN.unpack(trace.after or bytes(PLACE_BYTES))
         self._batches = self._read_bytes = self._rows = self._topic_id = 0
         self._body: tuple[Reference | None, Sequence[Record]] = None, ()
@@ -167,14 +169,17 @@ class Tracer:
         named = stored.bit_of(each.source, self._id)
         if not (wanted := wanted & named if self._trace.id_only else wanted):
             return None
+        topic = each.half.topic if each.half else self._trace.topic
         if self._body[0] != reference:
             body = self._read(reference)
             self._read_bytes += len(body)
-            self._body = reference, RecordBatch.FromString(body).records if named or key.encode() in body else ()
-        topic = each.half.topic if each.half else self._trace.topic
+            may_have_reply = topic.endswith(REPLIES_ENDING) and self._reply_key_prefix in body
+            may_match = named or key.encode() in body or may_have_reply
+            self._body = reference, RecordBatch.FromString(body).records if may_match else ()
         for number in bits.numbers(wanted if self._body[1] else 0):
             record = self._body[1][number]
-            if named >> number & 1 or is_found_by(record, key) or (self._id and outbox_id(topic, record) == key):
+            has_id = named >> number & 1 or (self._id and outbox_id(topic, record) == key)
+            if has_id or is_found_by(record, key) or belongs_to_saga(topic, record, key):
                 return number, record
         return None
 

@@ -185,7 +185,7 @@ class TraceOperations(Caller):
         Keys have no index, so the nodes read the stored messages. On a large cluster, give `topic` or `since`.
 
         Args:
-            key_or_id: A key, search key, message id, outbox id or RocketMQ `msgId`.
+            key_or_id: A key, search key, message id, outbox id, saga's id or RocketMQ `msgId`.
             topic: Only this topic. By default, all that you may read.
             group: Only this consumer group.
             since: Leave out what became visible earlier. Messages that are not visible yet are always included.

@@ -78,8 +78,8 @@ _ROW = tuple(Column(name.upper(), name) for name in ("table", "id", "state", "to
 def trace(run: Run, /, since: int | None, until: int | None, **fields: Any) -> None:  # noqa: ANN401 - from click
     """Tell where a message is, what each group has done with it, and what would help.
 
-    KEY_OR_ID is a key, a search key, a message id or a RocketMQ msgId. Keys have no index, so give --topic or --since
-    on a large cluster. If nothing is found, the exit code is 3, or 7 if the search was incomplete.
+    KEY_OR_ID is a key, a search key, a message id, a saga's id or a RocketMQ msgId. Keys have no index, so give --topic
+    or --since on a large cluster. If nothing is found, the exit code is 3, or 7 if the search was incomplete.
     """
     from tallymq._relay.database import Database
 

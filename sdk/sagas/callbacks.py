@@ -18,8 +18,9 @@ from tallymq._db.steps import Rows, Statement, begin, is_readable, text
 from tallymq._db.tables import is_forbidden
 from tallymq._db.visibility import Unreadable, require_unfiltered
 from tallymq.databases.schema import IDS_MAX, insert_or_ignore
+from tallymq.proto.sagas import key_prefix
 from tallymq.sagas.progress import DONE, FAILED, SKIPPED, Progress
-from tallymq.sagas.protocol import Outcome, Phase, Reply, first_step_id, key_prefix, to_json
+from tallymq.sagas.protocol import Outcome, Phase, Reply, first_step_id, to_json
 from tallymq.sagas.store import NOTED_MS
 
 _SKIPPED_ENDING = re.compile(r"[0-9a-f]{12}-[0-9a-f]{46}")

@@ -28,11 +28,12 @@ from tallymq._inbox.causes import cause_of
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import ConfigurationError, SagaExists, TallyError
 from tallymq.proto import messaging_pb2
+from tallymq.proto.sagas import PREFIX
 from tallymq.sagas import store
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.client import Client, lock_rows, run_sql
 from tallymq.sagas.progress import CLOSED, FAILED, SKIPPED, STEPS_MAX, WAITS_FOR_CALLBACK, Progress, Step, wait_ms
-from tallymq.sagas.protocol import PREFIX, Command, Outcome, Reply, reply_of, reply_topic, saga_key, trace_of
+from tallymq.sagas.protocol import Command, Outcome, Reply, reply_of, reply_topic, saga_key, trace_of
 from tallymq.sagas.replies import Replies
 from tallymq.sagas.store import StoredSaga
 from tallymq.sagas.sweep import Sweep, Timing

@@ -5,7 +5,6 @@ Programs in other languages depend on both, and docs/guides/sagas.md describes t
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
 from collections.abc import Mapping
@@ -14,13 +13,11 @@ from enum import StrEnum
 from typing import Any
 
 from tallymq._base.records import Outgoing, outgoing
+from tallymq.proto.sagas import PREFIX, REPLIES_ENDING, key_prefix
 from tallymq.types import Message, Reject
 
-PREFIX = "tallymq-saga-"
 GROUP_HEADER = PREFIX + "group"
 TOPIC_HEADER = PREFIX + "topic"
-REPLIES_ENDING = ".replies"
-"""The sender names the reply topic. The ending keeps it from making a participant publish to an ordinary topic."""
 TRACE_HEADERS = ("traceparent", "tracestate")
 RESULT_BYTES_MAX = 1_024
 REASON_LENGTH_MAX = 500
@@ -55,11 +52,6 @@ class Outcome(StrEnum):
 def saga_key(group: str, name: str, saga_id: str) -> str:
     """Return the key of a saga's row."""
     return key_prefix(saga_id) + key_prefix(f"{group} {name} {saga_id}")
-
-
-def key_prefix(saga_id: str) -> str:
-    """Return how the keys of all sagas with this id begin, so that finding them needs no second index."""
-    return hashlib.sha256(saga_id.encode("utf-8", "replace")).hexdigest()[:16]
 
 
 def step_id(started_ms: int, key: str, position: int) -> str:

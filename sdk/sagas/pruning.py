@@ -13,10 +13,11 @@ from dataclasses import dataclass
 from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
 from tallymq._db.visibility import Unreadable, may_have_rows
 from tallymq.databases.schema import IDS_MAX, insert_or_ignore
+from tallymq.proto.sagas import REPLIES_ENDING
 from tallymq.sagas.barrier import watermark_id
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.progress import CLOSED, DONE, FAILED
-from tallymq.sagas.protocol import REPLIES_ENDING, first_step_id
+from tallymq.sagas.protocol import first_step_id
 from tallymq.sagas.store import NOTED_MS
 
 log = logging.getLogger("tallymq")

@@ -12,8 +12,8 @@ from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq._inbox.locking import Form, Locking
 from tallymq.databases.schema import insert_or_ignore
 from tallymq.proto import messaging_pb2
+from tallymq.proto.sagas import key_prefix
 from tallymq.sagas.progress import STUCK, UNFINISHED, Progress
-from tallymq.sagas.protocol import key_prefix
 
 PAGE = 500
 NOTED_MS = 100_000_000_000_000

@@ -10,7 +10,7 @@ it deletes.
 from __future__ import annotations
 
 import re
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal
@@ -26,6 +26,7 @@ from tallymq.databases import schema
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import INBOX_PRUNED, inbox_id, outbox_id
 from tallymq.proto.messaging_pb2 import Record
+from tallymq.proto.sagas import belongs_to_saga, key_prefix
 
 OUTBOX, MESSAGES, REJECTED, MARKERS = "tallymq_outbox", "tallymq_messages", "tallymq_rejected", "tallymq_txn"
 INBOX = "tallymq_inbox"
@@ -133,30 +134,36 @@ class Tables:
     def _with_key(self, table: str, columns: str) -> Generator[Statement, Rows, list[list[object]]]:
         key, topic = self._query.key, self._query.topic
         binary = "key_bytes" if table == REJECTED else "NULL"
-        where, values = "message_key = ?", list[object]([key])
+        # The second form is the key of a saga's reply.
+        prefix = key_prefix(key)
+        where, values = "(message_key = ? OR message_key LIKE ?)", list[object]([key, prefix + "%"])
         if table == REJECTED:
-            where, values = f"({where} OR key_bytes = ?)", [key, key.encode()]
+            where, values = f"({where} OR key_bytes = ?)", [*values, key.encode()]
         if topic:
             where, values = f"{where} AND topic = ?", [*values, topic]
         sql = f"SELECT {columns}, message_key, {binary} FROM {table} WHERE {where} ORDER BY id LIMIT ?"
         found = yield Statement(sql, [*values, self._query.limit + 1])
         # MySQL's comparison may ignore case and trailing spaces.
-        return [row for *row, stored, raw in found.rows if raw is not None or text(stored) == key]
+        return [
+            row
+            for *row, stored, raw in found.rows
+            if raw is not None or text(stored) == key or text(stored).startswith(prefix)
+        ]
 
     def _outbox(self, dialect: str) -> Plain:
         key, after = self._query.key.encode(), -1
         columns = "row_id, topic, producer_group, refusal, record"
-        sql = (
-            f"SELECT {columns} FROM {OUTBOX} WHERE row_id > ? AND {_CONTAINS[dialect]} > 0 ORDER BY row_id LIMIT {PAGE}"
-        )
+        contains = f"({_CONTAINS[dialect]} > 0 OR {_CONTAINS[dialect]} > 0)"
+        sql = f"SELECT {columns} FROM {OUTBOX} WHERE row_id > ? AND {contains} ORDER BY row_id LIMIT {PAGE}"
+        reply_key_prefix = key_prefix(self._query.key).encode()
         # With its length in front, as protobuf stores it, "order-1" does not select "order-17".
         encoded = key if _ID.fullmatch(self._query.key) else Record(key=key).SerializeToString()[1:]
-        while rows := (yield Statement(sql, [after, encoded])).rows:
+        while rows := (yield Statement(sql, [after, encoded, reply_key_prefix])).rows:
             for identity, topic, group, refusal, record in rows:
                 after, error = number(identity), None if refusal is None else text(refusal)
                 row = Row(OUTBOX, str(after), "rejected" if error else "waiting", text(topic), text(group), error)
                 advice = _retry("--group", row.group, "--id", after) if error else _WAITING
-                if key in _keys_of(row.topic, record) and not self._add(row, advice):
+                if _matches(row.topic, record, self._query.key) and not self._add(row, advice):
                     return
 
     def _other_sources(self, _dialect: str) -> Plain:
@@ -195,13 +202,13 @@ def _for_marker(message: pb.TracedMessage) -> Step:
     return step(reason, "transaction commit", identity, "--reason", "its marker exists")
 
 
-def _keys_of(topic: str, stored: object) -> Iterator[bytes]:
+def _matches(topic: str, stored: object, key: str) -> bool:
     try:
         record = Record.FromString(bytes(stored) if isinstance(stored, bytes | bytearray | memoryview) else b"")
     except DecodeError:
-        return
-    yield record.key
-    yield from (each.encode() for each in (*record.keys, outbox_id(topic, record)))
+        return False
+    has_key = record.key == key.encode() or key in (*record.keys, outbox_id(topic, record))
+    return has_key or belongs_to_saga(topic, record, key)
 
 
 def _groups(dialect: str) -> Generator[Statement, Rows, list[str]]:
