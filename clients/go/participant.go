@@ -17,8 +17,8 @@ import (
 //
 // The handler runs only on the way into or out of "done". So a compensation that overtakes its action has nothing to
 // undo, and a late action or a repeat finds that the barrier has moved on.
-
-var errNoAction = errors.New("this database has no record of the step's action")
+//
+// A command that proves that the action was done never inserts a row. If it finds none, the database has lost the row.
 
 // participation is a participant's work on one delivery of a command.
 type participation struct {
@@ -132,7 +132,7 @@ func (p *participation) moveBarrier(ctx context.Context, conn tables.Conn) (runs
 		next.State = stepDeclined
 		next.Detail = reasonOf(p.declined)
 	}
-	if p.Phase != SagaConfirmation {
+	if !p.needsBarrier() {
 		isNew, err = conn.InsertBarrier(ctx, p.place, next)
 	}
 	if err != nil || isNew || p.Phase == SagaAction {
@@ -158,7 +158,13 @@ func (p *participation) replyFromBarrier(ctx context.Context, conn tables.Conn, 
 		return barrierError(err)
 	}
 	if !found {
-		return Reject(errNoAction)
+		if err := p.refuseIfPruned(ctx, conn); err != nil {
+			return err
+		}
+		return Reject(fmt.Errorf("barrier missing: the action was done, but tallymq_barrier has no row with step_id %s; "+
+			"if the step has moved, copy the rows of consumer_group %s from its old database; "+
+			"after a restore, repair the action's topic; then retry the saga, or redrive this command",
+			p.step, p.place.Group))
 	}
 	return out.addReply(p.reply(barrier.State, barrier.Detail))
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
+	"strconv"
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -110,6 +111,13 @@ func parseCommand(headers map[string]string) (command, error) {
 		}
 	}
 	return c, nil
+}
+
+// needsBarrier reports whether the saga knows that the step's action was done. A step's id ends in its position.
+func (c command) needsBarrier() bool {
+	position, _ := strconv.ParseUint(c.step[44:], 16, 8) // parseCommand has checked the digits.
+	hasResult := int(position) < len(c.Results)
+	return c.Phase == SagaConfirmation || c.Phase == SagaCompensation && hasResult
 }
 
 // reply returns the message to the saga's starter. The detail is JSON, or empty.

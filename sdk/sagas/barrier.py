@@ -7,6 +7,8 @@
 
 A handler runs only on the way into or out of `done`. So a compensation that overtakes its action has nothing to undo,
 an action after its compensation finds the row taken, and a repeat finds the row moved on.
+
+A command that proves that the action was done never inserts a row. If it finds none, the database has lost the row.
 """
 
 from __future__ import annotations
@@ -39,13 +41,19 @@ class Entered(NamedTuple):
 def enter(dialect: str, command: Command) -> Generator[Statement, Rows, Entered]:
     """Move the barrier."""
     target = TARGETS[command.phase]
-    if command.phase is not Phase.CONFIRMATION and (yield from _insert(dialect, command, target, None)):
+    if not _needs_barrier(command) and (yield from _insert(dialect, command, target, None)):
         return Entered(runs_handler=command.phase is Phase.ACTION, is_new=True)
     if command.phase is Phase.ACTION:
         return Entered(runs_handler=False, is_new=False)
     sql = "UPDATE tallymq_barrier SET state = ? WHERE step_id = ? AND state = ?"
     moved = yield Locking(sql, [target.value, command.step, Outcome.DONE.value])
     return Entered(runs_handler=moved.count == 1, is_new=False)
+
+
+def _needs_barrier(command: Command) -> bool:
+    """Return whether the saga knows that the step's action was done. A step's id ends in its position."""
+    has_result = int(command.step[-2:], 16) < len(command.results)
+    return command.phase is Phase.CONFIRMATION or (command.phase is Phase.COMPENSATION and has_result)
 
 
 def decline(dialect: str, command: Command, reason: str) -> Generator[Statement, Rows, Entered]:
@@ -81,7 +89,12 @@ def recorded_reply(dialect: str, command: Command) -> Generator[Statement, Rows,
     found = yield Statement(f"SELECT state, detail FROM tallymq_barrier WHERE step_id = ?{ending}", [command.step])  # noqa: S608 - constants
     if not found.rows:
         yield from require_unfiltered(dialect, "tallymq_barrier")
-        raise Reject("This database has no record of the step's action.")
+        refuse_if_pruned(command, (yield from read_watermark(dialect, command.group)))
+        raise Reject(
+            f"barrier missing: the action was done, but tallymq_barrier has no row with step_id {command.step}. "
+            f"If the step has moved, copy the rows of consumer_group {command.group} from its old database. "
+            "After a restore, repair the action's topic. Then retry the saga, or redrive this command"
+        )
     state, detail = found.rows[0]
     return Reply(
         command.step, command.phase, Outcome(text(state)), None if detail is None else json.loads(text(detail))

@@ -71,7 +71,7 @@ func TestParticipantAnswersRepeatsAndFailures(t *testing.T) {
 	forDrivers(t, []string{"sqlite", "pq", "mysql"}, func(d *database) {
 		s := d.startParticipant(d.store(1, tallymq.Config{}), tallymq.HandlerOptions{})
 		step := stepID(time.Now(), 1)
-		wantText(d.T, s.ask(step, "confirmation", "early"), `"failed","detail":"this database has no record`)
+		wantText(d.T, s.ask(step, "confirmation", "early"), `"failed","detail":"barrier missing`)
 		wantText(d.T, s.ask(step, "action", "do"), `"done","detail":"<\u00e9>"`)
 		wantText(d.T, s.ask(step, "action", "repeat"), `"done","detail":"<\u00e9>"`)
 		wantText(d.T, s.ask(step, "compensation", "decline"), `"failed","detail":"no"`)

@@ -136,15 +136,15 @@ test("the start waits for another client that holds the server's row", async (t)
 test("payloads are typed and validated, and other bodies are bytes", async (t) => {
   const service = await Service.start(t, "driver", { nodes: [NOWHERE, ...NODES, NOWHERE] });
   const { tally, name } = service;
-  const parse = (json: unknown) => (typeof json === "number" ? json : assert.fail("no number"));
+  const parse = (json: unknown) => (typeof json === "number" ? json : assert.fail(`no number: ${json}`));
   const numbers: Topic<number> = { name, parse };
   const parsed: Message<number>[] = [];
   const bodies: string[] = [];
   tally.handle(numbers, (message) => parsed.push(message));
   tally.handle(name, ({ body }) => bodies.push(body.toString()), { group: `${name}-raw` });
   // @ts-expect-error: the topic carries numbers.
-  await tally.send(numbers, "one", { key: "k" });
-  await tally.send(numbers, Buffer.from("secret"), { key: "k" });
+  await tally.send(numbers, "one", { key: "invalid" });
+  await tally.send(numbers, Buffer.from("secret"), { key: "not JSON" });
   const id = await tally.send(numbers, 3, { key: "k", tag: "t", headers: { a: "b" } });
   await waitFor("both groups", () => parsed.length === 1 && bodies.length === 3);
   const { signal, ...fields } = parsed[0] as Message<number>;
@@ -162,8 +162,10 @@ test("payloads are typed and validated, and other bodies are bytes", async (t) =
     lastAttempt: false,
   });
   assert.equal(signal.aborted, false);
-  assert.deepEqual(bodies, ['"one"', "secret", "3"]);
-  assert.match(service.logs.join(), /payload is invalid: no number.*body is not JSON\.$/);
+  assert.deepEqual(bodies.sort(), ['"one"', "3", "secret"]);
+  for (const failure of [/has failed .* `parse` has thrown AssertionError/, /has failed .* body is not JSON/])
+    await waitFor("a failed attempt", () => service.logs.some((line) => failure.test(line)));
+  assert.doesNotMatch(service.logs.join(), /no number|secret/);
   await assert.rejects(tally.send(name, Promise.resolve(1)), /is a promise/);
   await assert.rejects(tally.send(name, 1, { key: 1 as never }), /must be a string/);
 });
@@ -336,7 +338,7 @@ test("a participant reports the commands that it must give up", async (t) => {
   await starter.ask("a", "action");
   assert.match(service.logs.join(), /dead letter.*malformed/);
   assert.deepEqual(await starter.ask("a", "compensation"), { outcome: "failed", detail: "too late" });
-  assert.match(JSON.stringify(await starter.ask("b", "confirmation")), /"failed".*no record/);
+  assert.match(JSON.stringify(await starter.ask("b", "confirmation")), /"failed".*barrier missing/);
 
   const watermarkId = `pruned-${createHash("sha256").update(name).digest("hex").slice(0, 32)}`;
   await service.sql(`INSERT INTO tallymq_barrier (step_id, state) VALUES ('${watermarkId}', 'ffffffffffff')`);

@@ -42,6 +42,8 @@ async function obey(message: Message<Transfer>): Promise<void> {
   let barrier: Barrier = { state: "new", detail: null };
   await database.transaction(async (tx) => {
     const [row] = (await tx.query(LOCK_BARRIER, [step])).rows;
+    const wasDone = Number.parseInt(step.slice(-2), 16) < JSON.parse(header("results")).length;
+    if (row.state === "new" && wasDone) throw new Reject(`barrier missing: ${step}`);
     barrier = await run(tx, { state: row.state, detail: JSON.parse(row.detail) }, phase, message.payload);
     await tx.query(MOVE_BARRIER, [step, barrier.state, JSON.stringify(barrier.detail)]);
   });

@@ -1,6 +1,7 @@
 """The scenarios for a saga's participants."""
 
 from tallymq import SagaResult, Step
+from tallymq.sagas.barrier import watermark_id
 from tests.conformance.production.starter import Starter, create_step, starter_of, topics_of
 from tests.conformance.program import Transaction
 from tests.conformance.rig import Rig, expect, scenario
@@ -46,6 +47,8 @@ def a_participant_acts_confirms_declines_and_compensates(rig: Rig) -> None:
         expect("the reason", end_of(rig, starter, "unpaid").reason, "account closed")
     rig.drain(refuse_call)
     rig.expect_handled("reserved", "charged", "confirmed", "reserved again", "released")
+    traced = rig.broker.admin.trace_message("unpaid", topic=starter.reply_topic).messages
+    expect("the replies that a trace finds", [each.state for each in traced].count("visible"), 3)
     rig.expect_agreement()
 
 
@@ -80,6 +83,41 @@ def neither_runs_if_a_compensation_overtakes_its_action(rig: Rig) -> None:
     rig.start(topic="", saga_topics=[step.topic])
     rig.drain(refuse_call, topic=step.topic)
     expect("the dead letters", list(rig.broker.admin.list_dead_letters(rig.broker.group, step.topic)), [])
+
+
+@scenario("saga-participants")
+def a_compensation_whose_barrier_is_lost_gets_its_saga_stuck(rig: Rig) -> None:
+    broker = rig.broker
+    first = Step(broker.incoming, group=broker.group)
+    payment = create_step(broker, "payment")
+    rig.start(topic="", saga_topics=topics_of(first, payment), workers=1)
+    with starter_of(rig.broker_link.proxy.address, first, payment, first) as starter:
+        starter.start("order")
+        next_command(rig, "action", "checked").send("return")
+        next_command(rig, "action", "charged").send("return")
+        last = rig.program.handler()
+        step = starter.progress("order").step_ids[1]
+        rig.database.run(f"DELETE FROM tallymq_barrier WHERE step_id = '{step}'")
+        last.send("decline", reason="sold out")
+        rig.handle_until("a stuck saga", lambda: starter.progress("order").state in {"stuck", "failed"}, refuse_call)
+        reason = starter.progress("order").stuck_reason
+        for name in ("barrier missing", "tallymq_barrier", step, broker.group):
+            assert name in reason, f"the saga's reason for being stuck does not have {name!r}: {reason!r}"
+
+        def insert_and_redrive(step_id: str, state: str) -> None:
+            rig.drain(refuse_call, topic=payment.compensate)
+            rig.database.run(f"INSERT INTO tallymq_barrier (step_id, state) VALUES ('{step_id}', '{state}')")
+            broker.admin.redrive_dead_letters(broker.group, payment.compensate)
+
+        insert_and_redrive(watermark_id(broker.group), "f" * 12)
+        rig.handle_until(
+            "pruning as the reason", lambda: "barrier pruned" in starter.progress("order").stuck_reason, refuse_call
+        )
+
+        insert_and_redrive(step, "done")
+        next_command(rig, "compensation", "refunded").send("return")
+        expect("the reason", end_of(rig, starter, "order").reason, "sold out")
+    rig.expect_handled("checked", "charged", "refunded")
 
 
 @scenario("saga-participants")

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 
 from tallymq import SagaResult, Step, Tally
+from tallymq.sagas.progress import Progress
+from tallymq.sagas.protocol import reply_topic
 from tests.conformance.broker import QUEUES, Broker
 
 
@@ -25,17 +27,22 @@ def topics_of(*steps: Step) -> list[str]:
 class Starter:
     """Starts sagas whose id is their label. `ended` has the result of each that has ended, by that label."""
 
-    def __init__(self, tally: Tally, connection: sqlite3.Connection, steps: Sequence[Step]) -> None:
+    def __init__(self, tally: Tally, service: str, connection: sqlite3.Connection, steps: Sequence[Step]) -> None:
         self.ended: dict[str, SagaResult] = {}
         self._tally = tally
         self._connection = connection
         self._saga = tally.saga("order", steps)
+        self.reply_topic = reply_topic(service, "order")
         self._saga.on_done(self._record)
         self._saga.on_failed(self._record)
 
     def start(self, label: str) -> None:
         with self._tally.transaction(self._connection) as tx:
             self._saga.start(tx, {"label": label}, id=label, key=label)
+
+    def progress(self, label: str) -> Progress:
+        ((text,),) = self._connection.execute("SELECT progress FROM tallymq_saga WHERE saga_id = ?", [label])
+        return Progress.loads(text)
 
     def _record(self, saga: SagaResult, _db: sqlite3.Connection) -> None:
         self.ended[saga.id] = saga
@@ -50,6 +57,6 @@ def starter_of(address: str, *steps: Step) -> Iterator[Starter]:
         Tally(f"tally://{address}", service=service, database=f"sqlite:///{folder}/shop.db") as tally,
     ):
         tally.migrate()
-        starter = Starter(tally, connection, steps)
+        starter = Starter(tally, service, connection, steps)
         tally.start()
         yield starter

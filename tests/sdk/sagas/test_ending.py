@@ -1,6 +1,7 @@
 """`tallymq saga abort` and `close` end a saga once, whatever is answered meanwhile."""
 
 import contextlib
+import sqlite3
 import threading
 from functools import partial
 
@@ -68,6 +69,35 @@ def test_an_action_that_comes_after_the_abort_does_nothing(world, saga):
     saga("abort", "--yes")
     world.serve("a")
     assert (world.effects, world.ends) == ([], ["failed"])
+
+
+def abort_without_barriers(world, saga):
+    """Abort while "b" is outstanding, after the participant has lost the barrier of "a", which is done."""
+    world.declare(step("a"), step("b"))
+    world.serve("a", "a.undo", "b.undo")
+    world.start(id="it")
+    with contextlib.closing(sqlite3.connect(world.stock_path)) as db, db:
+        db.execute("DELETE FROM tallymq_barrier")
+    saga("abort", "--yes")
+
+
+def test_an_abort_needs_the_barrier_of_a_done_step_but_not_of_an_unanswered_one(world, saga):
+    abort_without_barriers(world, saga)
+    assert (world.progress.state, world.progress.topic) == ("stuck", "a.undo")
+    assert world.progress.stuck_reason.startswith("barrier missing")
+    assert world.ends == []
+    with contextlib.closing(sqlite3.connect(world.stock_path)) as db, db:
+        db.execute("INSERT INTO tallymq_barrier (step_id, state) VALUES (?, 'done')", world.progress.step_ids[:1])
+    saga("abort", "--yes")
+    assert world.effects == ["a", "a.undo"]
+    assert [each.reason for each in world.finished] == ["aborted"]
+
+
+def test_a_saga_whose_barrier_is_lost_for_good_can_be_closed(world, saga):
+    abort_without_barriers(world, saga)
+    closed = saga("close", "--yes", "--reason", "refunded by hand")
+    assert effects(closed) == [("a", "done", None), ("b", "compensated", None)]
+    assert (world.progress.state, world.ends) == ("closed", [])
 
 
 def test_an_abort_undoes_a_saga_whose_on_done_keeps_failing(world, saga):

@@ -8,10 +8,12 @@ import pytest
 
 from tallymq import Decline, Tally
 from tallymq._db.steps import now_ms
+from tallymq.sagas.barrier import watermark_id
+from tallymq.sagas.protocol import first_step_id
 from tests.support.sdk.adapters import SUBTRACT, bank_of
 from tests.support.sdk.banks import ask
 from tests.support.sdk.driver_params import ONE_EACH
-from tests.support.sdk.sagas import step
+from tests.support.sdk.sagas import HOUR_S, step
 from tests.support.waiting import WAIT_S, wait_for
 
 pytestmark = pytest.mark.usefixtures("no_waiting")
@@ -72,11 +74,25 @@ def test_a_saga_that_outlives_its_barrier_gets_stuck_until_the_barrier_is_back(w
     world.stock.start()
     world.settle()
     assert (world.progress.state, world.effects, world.ends) == ("stuck", ["a"], [])
+    assert world.progress.stuck_reason.startswith("barrier pruned")
     (name,) = re.findall(r"[0-9a-f]{46}", world.progress.stuck_reason)
     with contextlib.closing(sqlite3.connect(world.stock_path)) as db, db:
         db.execute("INSERT INTO tallymq_barrier (step_id, state) VALUES (?, 'done')", [name])
     world.retry()
     assert (world.effects, world.ends) == (["a", "a.undo"], ["failed"])
+
+
+@pytest.mark.long
+def test_a_pruned_barrier_of_a_step_that_timed_out_gets_its_saga_stuck(world):
+    world.declare(step("a", timeout="1h"))
+    world.start()
+    # The pruner has passed the saga's start, so the action may have run and lost its barrier.
+    with contextlib.closing(sqlite3.connect(world.stock_path)) as db, db:
+        row = [watermark_id("stock"), first_step_id(world.place.now_ms() + 1)]
+        db.execute("INSERT INTO tallymq_barrier (step_id, state) VALUES (?, ?)", row)
+    world.serve("a.undo")
+    world.settle(HOUR_S)
+    assert world.progress.stuck_reason.startswith("barrier pruned")
 
 
 @pytest.mark.long

@@ -6,7 +6,7 @@ import type { Transactions } from "../tables/database.js";
 import type { RowWait } from "../tables/row-wait.js";
 import type { Session } from "../tables/sql.js";
 import type { SagaCommand } from "../types.js";
-import { type Command, commandForHandler, encodeReply } from "./protocol.js";
+import { type Command, commandForHandler, encodeReply, needsBarrier } from "./protocol.js";
 
 /** The state that each phase's handler leaves. */
 const TARGETS = { action: "done", compensation: "compensated", confirmation: "confirmed" } as const;
@@ -42,12 +42,19 @@ export class Step implements Interceptor {
     // A later phase may overtake an action whose machine is lost, without any other sign of that.
     const wait = saga.phase === "action" ? usualWait : usualWait.wary;
     const target = { state: declineReason ? "declined" : TARGETS[saga.phase], detail: declineReason };
-    if (saga.phase !== "confirmation" && (await barriers.insert(db, step, target, wait))) {
+    if (!needsBarrier(command) && (await barriers.insert(db, step, target, wait))) {
       this.#refuseIfPruned(db.isPostgres ? await barriers.watermark(db) : this.#earlierWatermark);
       return { runsHandler: target.state === "done", leave: () => this.#leaveNew(db, target) };
     }
     const found = await barriers.lock(db, step, wait);
-    if (!found) throw new Reject("This database has no record of the step's action.");
+    if (!found) {
+      this.#refuseIfPruned(await barriers.watermark(db));
+      throw new Reject(
+        `barrier missing: the action was done, but tallymq_barrier has no row with step_id ${step}. ` +
+          `If the step has moved, copy the rows of consumer_group ${barriers.group} from its old database. ` +
+          "After a restore, repair the action's topic. Then retry the saga, or redrive this command",
+      );
+    }
     const runsHandler = saga.phase !== "action" && found.state === "done";
     if (runsHandler) await barriers.setState(db, step, target.state);
     const { state, detail } = runsHandler ? target : found;

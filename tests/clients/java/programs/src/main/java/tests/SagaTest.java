@@ -163,7 +163,7 @@ class SagaTest {
 
     @Test
     void aConfirmationNeedsItsAction() throws Exception {
-        assertThat(ask("confirmation", "confirm")).startsWith("failed").contains("no record");
+        assertThat(ask("confirmation", "confirm")).startsWith("failed").contains("barrier missing");
         assertThat(CALLS).isEmpty();
     }
 

@@ -26,6 +26,10 @@ record Participant(Listener.Options options, Database database, Publisher publis
     private static final String OTHER_GROUP = NOT_CALLED
             + "the step's participant is the group %s. If this handler is to run the step, correct one of the groups. "
             + "If it only observes the commands, let it listen without a transaction.";
+    private static final String NO_BARRIER =
+            "barrier missing: the action was done, but tallymq_barrier has no row with step_id %s. "
+                    + "If the step has moved, copy the rows of consumer_group %s from its old database. "
+                    + "After a restore, repair the action's topic. Then retry the saga, or redrive this command";
 
     /** Runs in place of the handler, in its transaction. */
     interface Around {
@@ -79,12 +83,16 @@ record Participant(Listener.Options options, Database database, Publisher publis
         boolean isNew;
         // A later phase may follow an action whose worker is lost, although its own message is new.
         try (OwnRows own = database.ownRows(sql, current.wait, current.isWary || !isAction)) {
-            isNew = command.phase() != Phase.CONFIRMATION && barriers.insert(own, command.step(), state);
+            isNew = !command.needsBarrier() && barriers.insert(own, command.step(), state);
             if (isNew) {
                 requireUnpruned(command, database.isPostgres() ? barriers.watermark() : earlyWatermark);
             } else if (isAction || !barriers.leaveDone(own, command.step(), state)) {
-                return barriers.read(own, command.step())
-                        .orElseThrow(() -> new RejectException("This database has no record of the step's action."));
+                Optional<Barriers.Row> found = barriers.read(own, command.step());
+                if (found.isEmpty()) {
+                    requireUnpruned(command, barriers.watermark());
+                    throw new RejectException(NO_BARRIER.formatted(command.step(), options.group()));
+                }
+                return found.get();
             }
         }
         boolean hasOvertakenAction = isNew && !isAction;

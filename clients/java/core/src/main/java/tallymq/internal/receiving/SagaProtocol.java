@@ -35,7 +35,13 @@ final class SagaProtocol {
             .disableHtmlEscaping()
             .create();
 
-    record Command(String id, String name, String step, Phase phase, String replyTo, List<String> results) {}
+    record Command(String id, String name, String step, Phase phase, String replyTo, List<String> results) {
+        /** Returns whether the saga knows that the step's action was done. A step's id ends in its position. */
+        boolean needsBarrier() {
+            boolean hasResult = Integer.parseInt(step.substring(44), 16) < results.size();
+            return phase == Phase.CONFIRMATION || (phase == Phase.COMPENSATION && hasResult);
+        }
+    }
 
     private SagaProtocol() {}
 
