@@ -600,7 +600,7 @@ class UpdateGroupReply(_message.Message):
     def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ..., missing_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ResetGroupRequest(_message.Message):
-    __slots__ = ("group", "topic", "to", "time_ms", "offset", "queue", "reapply", "dry_run", "operator", "request_id")
+    __slots__ = ("group", "topic", "to", "time_ms", "offset", "queue", "reapply", "dry_run", "operator", "request_id", "until_time_ms", "until_offset")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
@@ -611,6 +611,8 @@ class ResetGroupRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     OPERATOR_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_OFFSET_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     to: ResetTo
@@ -621,7 +623,9 @@ class ResetGroupRequest(_message.Message):
     dry_run: bool
     operator: str
     request_id: str
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., to: _Optional[_Union[ResetTo, str]] = ..., time_ms: _Optional[int] = ..., offset: _Optional[int] = ..., queue: _Optional[int] = ..., reapply: bool = ..., dry_run: bool = ..., operator: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+    until_time_ms: int
+    until_offset: int
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., to: _Optional[_Union[ResetTo, str]] = ..., time_ms: _Optional[int] = ..., offset: _Optional[int] = ..., queue: _Optional[int] = ..., reapply: bool = ..., dry_run: bool = ..., operator: _Optional[str] = ..., request_id: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., until_offset: _Optional[int] = ...) -> None: ...
 
 class ResetGroupReply(_message.Message):
     __slots__ = ("reset", "queues")
@@ -632,7 +636,7 @@ class ResetGroupReply(_message.Message):
     def __init__(self, reset: _Optional[_Union[GroupReset, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[QueueReset, _Mapping]]] = ...) -> None: ...
 
 class GroupReset(_message.Message):
-    __slots__ = ("topic", "to", "by", "time_ms", "reapply", "replayed", "skipped", "finished")
+    __slots__ = ("topic", "to", "by", "time_ms", "reapply", "replayed", "skipped", "finished", "until")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
@@ -641,6 +645,7 @@ class GroupReset(_message.Message):
     REPLAYED_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_FIELD_NUMBER: _ClassVar[int]
     topic: str
     to: str
     by: str
@@ -649,10 +654,11 @@ class GroupReset(_message.Message):
     replayed: int
     skipped: int
     finished: bool
-    def __init__(self, topic: _Optional[str] = ..., to: _Optional[str] = ..., by: _Optional[str] = ..., time_ms: _Optional[int] = ..., reapply: bool = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., finished: bool = ...) -> None: ...
+    until: str
+    def __init__(self, topic: _Optional[str] = ..., to: _Optional[str] = ..., by: _Optional[str] = ..., time_ms: _Optional[int] = ..., reapply: bool = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., finished: bool = ..., until: _Optional[str] = ...) -> None: ...
 
 class QueueReset(_message.Message):
-    __slots__ = ("queue", "first_offset", "end_offset", "floor_offset", "next_offset", "target_offset", "replayed", "skipped", "is_trimmed")
+    __slots__ = ("queue", "first_offset", "end_offset", "floor_offset", "next_offset", "target_offset", "replayed", "skipped", "is_trimmed", "reapplied")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
     END_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -662,6 +668,7 @@ class QueueReset(_message.Message):
     REPLAYED_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     IS_TRIMMED_FIELD_NUMBER: _ClassVar[int]
+    REAPPLIED_FIELD_NUMBER: _ClassVar[int]
     queue: int
     first_offset: int
     end_offset: int
@@ -671,7 +678,8 @@ class QueueReset(_message.Message):
     replayed: int
     skipped: int
     is_trimmed: bool
-    def __init__(self, queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., target_offset: _Optional[int] = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., is_trimmed: bool = ...) -> None: ...
+    reapplied: int
+    def __init__(self, queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., target_offset: _Optional[int] = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., is_trimmed: bool = ..., reapplied: _Optional[int] = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
     __slots__ = ("after", "limit")
@@ -732,6 +740,28 @@ class LeaveTopicReply(_message.Message):
     dead_letters: int
     was_member: bool
     def __init__(self, unread: _Optional[int] = ..., dead_letters: _Optional[int] = ..., was_member: bool = ...) -> None: ...
+
+class StartGroupRequest(_message.Message):
+    __slots__ = ("group", "topic", "like", "dry_run")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    LIKE_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    topic: str
+    like: str
+    dry_run: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., like: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+
+class StartGroupReply(_message.Message):
+    __slots__ = ("unread", "dead_letters", "is_repeat")
+    UNREAD_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    IS_REPEAT_FIELD_NUMBER: _ClassVar[int]
+    unread: int
+    dead_letters: int
+    is_repeat: bool
+    def __init__(self, unread: _Optional[int] = ..., dead_letters: _Optional[int] = ..., is_repeat: bool = ...) -> None: ...
 
 class ListDeadLettersRequest(_message.Message):
     __slots__ = ("group", "topic", "limit")

@@ -94,6 +94,11 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicReply.FromString,
                 )
+        self.StartGroup = channel.unary_unary(
+                '/tallymq.v1.Admin/StartGroup',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.StartGroupRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.StartGroupReply.FromString,
+                )
         self.ListUnfinishedMessages = channel.unary_unary(
                 '/tallymq.v1.Admin/ListUnfinishedMessages',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.ListUnfinishedMessagesRequest.SerializeToString,
@@ -640,6 +645,13 @@ class AdminServicer(object):
 
     def LeaveTopic(self, request, context):
         """Takes a group off one of its topics.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StartGroup(self, request, context):
+        """Starts a group on a topic where another group stands.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1329,6 +1341,11 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicReply.SerializeToString,
             ),
+            'StartGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartGroup,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.StartGroupRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.StartGroupReply.SerializeToString,
+            ),
             'ListUnfinishedMessages': grpc.unary_unary_rpc_method_handler(
                     servicer.ListUnfinishedMessages,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.ListUnfinishedMessagesRequest.FromString,
@@ -2012,6 +2029,23 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/LeaveTopic',
             tallymq_dot_proto_dot_admin__pb2.LeaveTopicRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.LeaveTopicReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def StartGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/StartGroup',
+            tallymq_dot_proto_dot_admin__pb2.StartGroupRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.StartGroupReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -74,6 +74,8 @@ class AdminStub:
     """Deletes a group."""
     LeaveTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LeaveTopicRequest, _admin_pb2.LeaveTopicReply]
     """Takes a group off one of its topics."""
+    StartGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StartGroupRequest, _admin_pb2.StartGroupReply]
+    """Starts a group on a topic where another group stands."""
     ListUnfinishedMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnfinishedMessagesRequest, _admin_pb2.ListUnfinishedMessagesReply]
     """Lists a group's oldest unfinished messages, with their keys and errors."""
     RetryMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RetryMessagesRequest, _admin_pb2.RetryMessagesReply]
@@ -297,6 +299,8 @@ class AdminAsyncStub(AdminStub):
     """Deletes a group."""
     LeaveTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.LeaveTopicRequest, _admin_pb2.LeaveTopicReply]  # type: ignore[assignment]
     """Takes a group off one of its topics."""
+    StartGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.StartGroupRequest, _admin_pb2.StartGroupReply]  # type: ignore[assignment]
+    """Starts a group on a topic where another group stands."""
     ListUnfinishedMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnfinishedMessagesRequest, _admin_pb2.ListUnfinishedMessagesReply]  # type: ignore[assignment]
     """Lists a group's oldest unfinished messages, with their keys and errors."""
     RetryMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.RetryMessagesRequest, _admin_pb2.RetryMessagesReply]  # type: ignore[assignment]
@@ -595,6 +599,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.LeaveTopicReply, _abc.Awaitable[_admin_pb2.LeaveTopicReply]]:
         """Takes a group off one of its topics."""
+
+    @_abc_1.abstractmethod
+    def StartGroup(
+        self,
+        request: _admin_pb2.StartGroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.StartGroupReply, _abc.Awaitable[_admin_pb2.StartGroupReply]]:
+        """Starts a group on a topic where another group stands."""
 
     @_abc_1.abstractmethod
     def ListUnfinishedMessages(

@@ -18,6 +18,7 @@ from tallymq.txn.consumption import (
     reset,
     reset_log,
     retry_now,
+    starting,
 )
 from tallymq.txn.maintenance import counting, ownership, purging, time_steps, timer, trimming
 from tallymq.txn.messages import (
@@ -50,6 +51,7 @@ from tallymq.txn.model.commands import (
     Confirm,
     ConfirmDelete,
     CopyDeparture,
+    CopyPosition,
     CountUsage,
     CreateTopic,
     CreateUser,
@@ -178,6 +180,7 @@ _COMMANDS: dict[type[Any], Callable[[Draft, Any], Result]] = {
     RetryNow: retry_now.retry_now,
     JoinGroup: lease.join_group,
     ResetQueue: reset.reset_queue,
+    CopyPosition: starting.copy_position,
     AdvanceGroup: failover.advance,
     CommitOffset: offsets.commit,
     SendBack: offsets.send_back,

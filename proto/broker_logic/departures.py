@@ -25,6 +25,11 @@ class Stake(Struct, frozen=True, array_like=True):
     leased: int = 0
     is_claimed: bool = False
     """Whether a consumer by offsets reads the queue."""
+    queue: int = 0
+    watermark: int = 0
+    in_flight: int = 0
+    is_started: bool = False
+    """Whether the position is the group's own, and does not only hold the messages for its first consumer."""
 
 
 @dataclass(frozen=True)
@@ -40,10 +45,10 @@ def stake_on(view: View, group: str, topic: TopicInfo, queue: int, now_ms: int) 
     """Return what a group has on one of a shard's queues."""
     info = lookup.queue(view, topic.name, queue)
     if info is None or info.topic_id != topic.topic_id:
-        return Stake(has_position=False, unread=0)
+        return Stake(has_position=False, unread=0, queue=queue)
     position = lookup.group_queue(view, group, topic.name, queue)
     if position is None:
-        return Stake(has_position=False, unread=unfinished_on(info, None))
+        return Stake(has_position=False, unread=unfinished_on(info, None), queue=queue)
     is_busy = position.leased > 0 and departures.has_running_lease(view, group, topic.topic_id, queue, now_ms)
     return Stake(
         has_position=True,
@@ -51,6 +56,10 @@ def stake_on(view: View, group: str, topic: TopicInfo, queue: int, now_ms: int) 
         dead_letters=position.dead_letters,
         leased=position.leased if is_busy else 0,
         is_claimed=departures.is_claimed(view, group, topic.topic_id, queue, now_ms),
+        queue=queue,
+        watermark=position.floor_offset,
+        in_flight=position.leased + position.waiting + position.behind,
+        is_started=not position.is_unstarted,
     )
 
 

@@ -31,7 +31,7 @@ from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter
 from tallymq.txn.consumption.growth import family_of
-from tallymq.txn.consumption.in_flight import entries_at, spanning
+from tallymq.txn.consumption.in_flight import entries_at, is_for, spanning
 from tallymq.txn.consumption.redrive import dead_bits
 from tallymq.txn.messages.queue import offset_at
 from tallymq.txn.model import bits, keys
@@ -311,7 +311,11 @@ class _Consumption:
         self._cursor = cursor if cursor.offsets is not None else unhandled.under_filter(cursor, group)
         self._filter, self._is_mirrored = filter_on(group, topic), queues.queue(draft, queue).mirrored
         self._is_consumers_filter = has_consumers_filter(group, topic)
-        self._queue, self.group_number = queue, group.number
+        self._queue = queue
+
+    def receives(self, entry: QueueEntry) -> bool:
+        """Return whether an entry is for the group."""
+        return is_for(self._draft, self._cursor_id, entry)
 
     def dead_bits(self, entry: QueueEntry) -> int:
         """Return the dead letters of an entry, as bits counted from its first offset."""
@@ -413,7 +417,7 @@ class _Scan:
             offset = state.first_offset
         offset_end, bytes_end = offset + STEP_MESSAGES, queues.bytes_read + STEP_BYTES
         for entry in islice(entries, STEP_ENTRIES):
-            if entry.redrive is None or entry.redrive.group_number == consumption.group_number:
+            if consumption.receives(entry):
                 self._read_entry(queue, state, entry, consumption)
             offset = entry.first_offset + entry.count
             if offset >= offset_end or queues.bytes_read >= bytes_end:

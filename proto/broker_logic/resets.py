@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.bounds import CLOCK_SKEW_MS_MAX
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range, check_text
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
-from tallymq.txn.model.commands import BeginReset, ResetQueue
+from tallymq.txn.model.commands import BeginReset, CopyPosition, ResetQueue
 from tallymq.txn.model.keys import NUMBER_MAX
 from tallymq.txn.model.state import PendingReset
 from tallymq.txn.model.types import QueueTarget, Reset
@@ -38,11 +38,18 @@ class ResetRequest:
     dry_run: bool = False
     operator: str = ""
     request_id: str = ""
+    until_time_ms: int = 0
+    until_offset: int = 0
 
     @property
     def target(self) -> tuple[int, int]:
         """The offset and the time to plan with."""
         return NUMBER_MAX if self.to == pb.RESET_TO_LATEST else self.offset, self.time_ms
+
+    @property
+    def bound(self) -> tuple[int, int] | None:
+        """The offset and the time at which the replay epoch ends, if the request gives one."""
+        return (self.until_offset, self.until_time_ms) if self.until_offset or self.until_time_ms else None
 
 
 @dataclass(frozen=True)
@@ -74,6 +81,21 @@ def check_reset(request: ResetRequest, now_ms: int) -> None:
     if request.offset and request.to != pb.RESET_TO_OFFSET:
         raise Refused(Error.OUT_OF_RANGE, "offset is only for a reset to an offset")
     check_past(request.time_ms, now_ms, "Check the time zone. To skip all stored messages, reset to `latest`.")
+    if request.bound:
+        _check_bound(request, now_ms)
+
+
+def _check_bound(request: ResetRequest, now_ms: int) -> None:
+    check_range(request.until_time_ms, 0, TIME_MS_MAX, "until_time_ms")
+    if not request.reapply:
+        hint = "Without it, inboxes skip every message that they have applied."
+        raise Refused(Error.OUT_OF_RANGE, "until bounds reapply, so it needs reapply", hint=hint)
+    if request.until_time_ms and request.until_offset:
+        raise Refused(Error.OUT_OF_RANGE, "until is a time or an offset, not both")
+    is_empty = 0 < request.until_time_ms <= request.time_ms or 0 < request.until_offset <= request.offset
+    if is_empty or request.to == pb.RESET_TO_LATEST:
+        raise Refused(Error.OUT_OF_RANGE, "until must be after the position of the reset")
+    check_past(request.until_time_ms, now_ms, "Check the time zone. To reapply up to the end, give no bound.")
 
 
 def check_past(time_ms: int, now_ms: int, hint: str) -> None:
@@ -93,7 +115,7 @@ def queues_to_reset(request: ResetRequest, topic: TopicInfo) -> Sequence[int]:
     if topic.deleting:
         raise Refused(Error.TOPIC_DELETING, topic.name)
     if request.queue is None:
-        if request.to == pb.RESET_TO_OFFSET and count > 1:
+        if (request.to == pb.RESET_TO_OFFSET or request.until_offset) and count > 1:
             hint = "Each queue has its own offsets: name the queue, or reset to a time."
             raise Refused(
                 Error.MISSING_FIELD, f"{topic.name} has {count}", message="An offset needs a queue.", hint=hint
@@ -102,6 +124,11 @@ def queues_to_reset(request: ResetRequest, topic: TopicInfo) -> Sequence[int]:
     if request.queue >= count:
         raise Refused(Error.UNKNOWN_QUEUE, f"{topic.name} has {count} queues")
     return [request.queue]
+
+
+def bounded(plans: Sequence[QueuePlan], to_bound: Sequence[QueuePlan]) -> list[QueuePlan]:
+    """Return plans whose replay epoch ends where a reset to the bound would continue."""
+    return [replace(plan, until_offset=end.target_offset) for plan, end in zip(plans, to_bound, strict=True)]
 
 
 def begin_command(request: ResetRequest, topic: TopicInfo, plans: Sequence[QueuePlan], principal: str) -> BeginReset:
@@ -116,16 +143,24 @@ def begin_command(request: ResetRequest, topic: TopicInfo, plans: Sequence[Queue
         by = f"{principal} ({by})"
     totals = sum(each.replayed for each in plans), sum(each.skipped for each in plans)
     request_id = request.request_id or secrets.token_hex(16)
-    reset = Reset(topic.name, _target_text(request), by, request_id, request.reapply, *totals)
-    targets = tuple(QueueTarget(each.queue, each.target_offset) for each in plans)
+    reset = Reset(
+        topic.name, _target_text(request), by, request_id, request.reapply, *totals, until=_bound_text(request)
+    )
+    targets = tuple(QueueTarget(each.queue, each.target_offset, each.until_offset or 0) for each in plans)
     return BeginReset(request.group, topic.topic_id, reset, targets)
 
 
-def queue_command(pending: PendingReset, target: QueueTarget) -> ResetQueue:
-    """Return the command that carries out a reset on one queue."""
+def queue_command(pending: PendingReset, target: QueueTarget) -> ResetQueue | CopyPosition:
+    """Return the command that carries out a reset or a start on one queue."""
     reset = pending.reset
     place = (reset.topic, pending.topic_id, target.queue, target.offset)
-    return ResetQueue(pending.group, pending.deletion, *place, reset.time_ms, reset.reapply, CLEARED_AT_ONCE)
+    if reset.like:
+        return CopyPosition(pending.group, pending.deletion, *place, reset.time_ms, reset.like)
+    is_bound_at_start = bool(reset.until) and target.until_offset <= target.offset
+    reapply = reset.reapply and not is_bound_at_start
+    return ResetQueue(
+        pending.group, pending.deletion, *place, reset.time_ms, reapply, CLEARED_AT_ONCE, target.until_offset
+    )
 
 
 def _target_text(request: ResetRequest) -> str:
@@ -138,6 +173,12 @@ def _target_text(request: ResetRequest) -> str:
     return text if request.queue is None else f"{text} on queue {request.queue}"
 
 
+def _bound_text(request: ResetRequest) -> str:
+    if request.until_time_ms:
+        return _time_text(request.until_time_ms)
+    return f"offset {request.until_offset}" if request.until_offset else ""
+
+
 def _time_text(time_ms: int) -> str:
     return datetime.fromtimestamp(time_ms / 1_000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
@@ -146,10 +187,18 @@ def reset_message(reset: Reset, finished: bool) -> pb.GroupReset:
     """Encode a log entry."""
     fields = asdict(reset)
     del fields["request_id"]
+    del fields["like"]
     return pb.GroupReset(**fields, finished=finished)
+
+
+def _plan_message(plan: QueuePlan, *, reapply: bool) -> pb.QueueReset:
+    fields = asdict(plan)
+    del fields["until_offset"]
+    reapplied = plan.reapplied if reapply else 0
+    return pb.QueueReset(**fields, replayed=plan.replayed, skipped=plan.skipped, reapplied=reapplied)
 
 
 def reset_reply(result: ResetResult) -> pb.ResetGroupReply:
     """Encode the result of a reset or a dry run."""
-    queues = [pb.QueueReset(**asdict(each), replayed=each.replayed, skipped=each.skipped) for each in result.plans]
+    queues = [_plan_message(each, reapply=result.reset.reapply) for each in result.plans]
     return pb.ResetGroupReply(reset=reset_message(result.reset, bool(result.reset.time_ms)), queues=queues)

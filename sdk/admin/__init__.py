@@ -80,6 +80,7 @@ from tallymq.admin.results import (
     Topic,
     TopicStatus,
 )
+from tallymq.admin.starts import GroupStart
 from tallymq.admin.tenants import Account, QuotaChanges, Quotas, TenantStatus
 from tallymq.admin.traces import MessageTrace, TraceAdvice, TracedDelivery, TracedMessage, TracedRow
 from tallymq.admin.transactions import (
@@ -134,6 +135,7 @@ __all__ = [
     "GroupQueue",
     "GroupReset",
     "GroupSettings",
+    "GroupStart",
     "GroupStatus",
     "HandlerConflict",
     "HistorySample",

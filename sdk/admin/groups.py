@@ -16,7 +16,7 @@ from tallymq.admin._group_rates import confirm_hourly_rate, rate_options
 from tallymq.admin._nodes import PAGE
 from tallymq.admin._overrides import warn_of_overrides
 from tallymq.admin.results import Group, GroupReset, GroupStatus
-from tallymq.exceptions import REFUSAL_CLASSES, ConfigurationError, TallyError
+from tallymq.exceptions import REFUSAL_CLASSES, ConfigurationError, TallyError, refusal_error
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.refusals import Error
@@ -238,6 +238,8 @@ class GroupOperations(Caller):
         offset: int | None = None,
         queue: int | None = None,
         reapply: bool = False,
+        until: Time | None = None,
+        until_offset: int | None = None,
         operator: str = "",
         dry_run: bool = False,
         timeout_s: float | None = None,
@@ -252,7 +254,11 @@ class GroupOperations(Caller):
             to: "earliest", "latest", or a `Time` such as "2h ago".
             offset: An offset, instead of `to`. It needs `queue` if the topic has several.
             queue: Reset this queue only.
-            reapply: Make inboxes apply the messages again. By default they skip those that they have applied.
+            reapply: Make inboxes apply the messages again. By default they skip those that they have applied. What a
+                handler publishes keeps its ids, so the next inbox skips it.
+            until: With `reapply`: only the messages that became visible before this time. Later ones are delivered
+                again too, and inboxes skip them.
+            until_offset: The same for the offsets below this one. It needs `queue` if the topic has several.
             operator: Who asks for it, for the group's log of resets; up to 64 bytes.
             dry_run: Return the plan and change nothing.
             timeout_s: Overrides the client's timeout.
@@ -268,8 +274,13 @@ class GroupOperations(Caller):
             tally.admin.reset_group("reports", "transfers", to="2h ago", reapply=True)
         """
         request = _reset_request(name, topic, to, offset, queue)
+        _set_bound(request, until, until_offset)
         request.MergeFrom(built(pb.ResetGroupRequest, operator=operator))
-        request.reapply, request.dry_run, request.request_id = reapply, dry_run, secrets.token_hex(16)
+        request.reapply = reapply
+        request.request_id = secrets.token_hex(16)
+        if request.until_time_ms or request.until_offset:
+            await self._require_bound_known(request, timeout_s)
+        request.dry_run = dry_run
         try:
             reply = await self._call(request, pb.ResetGroupReply, timeout_s)
         except TallyError as error:
@@ -285,6 +296,13 @@ class GroupOperations(Caller):
                 name,
             )
         return results.group_reset_of(reply.reset, reply.queues)
+
+    async def _require_bound_known(self, request: pb.ResetGroupRequest, timeout_s: float | None) -> None:
+        """Make a dry run, because a node before 0.11.0 ignores the bound and would reapply everything."""
+        trial = pb.ResetGroupRequest(dry_run=True)
+        trial.MergeFrom(request)
+        if not (await self._call(trial, pb.ResetGroupReply, timeout_s)).reset.until:
+            raise refusal_error(Error.UPGRADE_UNFINISHED, "A node would ignore until. Nothing was reset.")
 
     async def _get_group(self, name: str, timeout_s: float | None) -> pb.GetGroupReply:
         check_name(name, "Consumer group")
@@ -356,6 +374,14 @@ def _reset_request(
     else:
         request.to, request.time_ms = pb.RESET_TO_TIME, times.time_ms("to", to)
     return request
+
+
+def _set_bound(request: pb.ResetGroupRequest, until: Time | None, until_offset: int | None) -> None:
+    if until is not None:
+        request.until_time_ms = times.time_ms("until", until)
+    if until_offset is not None:
+        check_count("until_offset", until_offset, 1, (1 << 63) - 1)
+        request.until_offset = until_offset
 
 
 def _group_options(

@@ -24,6 +24,7 @@ from tallymq.admin.messages import MessageOperations
 from tallymq.admin.mirrors import MirrorOperations
 from tallymq.admin.mqtt import MqttOperations
 from tallymq.admin.purges import PurgeOperations
+from tallymq.admin.starts import StartOperations
 from tallymq.admin.tenants import TenantOperations
 from tallymq.admin.topics import IGNORED, TopicOperations
 from tallymq.admin.traces import TraceOperations
@@ -52,6 +53,7 @@ class Operations(
     MirrorOperations,
     MqttOperations,
     PurgeOperations,
+    StartOperations,
     TenantOperations,
     TraceOperations,
     TransactionOperations,

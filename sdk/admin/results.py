@@ -269,6 +269,7 @@ class QueueReset:
         replayed: Messages that the group had passed and gets again.
         skipped: At most this many unfinished messages are skipped.
         is_trimmed: For a reset to a time: whether messages that may be from that time or later are gone.
+        reapplied: With `reapply`: how many messages from the target on get the new replay epoch.
 
     Example:
         for reset in tally.admin.reset_group("reports", "transfers", to="2h ago", dry_run=True).queues:
@@ -284,6 +285,7 @@ class QueueReset:
     replayed: int
     skipped: int
     is_trimmed: bool = field(default=False, compare=False)
+    reapplied: int = field(default=0, compare=False)
 
 
 @result
@@ -296,6 +298,7 @@ class GroupReset:
         by: Who asked for it, if known.
         time: When it began; None for a dry run.
         reapply: Whether inboxes apply the messages again.
+        until: The bound of `reapply`, for people, or None.
         replayed: The sum over its queues.
         skipped: The sum over its queues.
         finished: Whether every shard has carried it out.
@@ -311,6 +314,7 @@ class GroupReset:
     by: str
     time: datetime | None
     reapply: bool
+    until: str | None = None
     replayed: int
     skipped: int
     finished: bool

@@ -75,11 +75,11 @@ class CommandAdmin(ExtendedAdmin):
         self._timeout = lambda timeout_s: timeout_s or loop.settings.timeout_s
 
     @operation
-    async def describe_group_and_start(self, name: str) -> tuple[GroupStatus, bool]:
-        """Like `describe_group`. Also return whether it is certain that the group has never been given a message."""
+    async def describe_group_and_start(self, name: str) -> tuple[GroupStatus, set[str]]:
+        """Like `describe_group`. Also return the topics on which the group is known to have chosen its start."""
         reply = await self._get_group(name, None)
-        is_unstarted = not reply.missing_shards and all(queue.unstarted for queue in reply.group.queues)
-        return group_status_of(reply.group, reply.missing_shards), is_unstarted
+        started = {queue.topic for queue in reply.group.queues if not queue.unstarted}
+        return group_status_of(reply.group, reply.missing_shards), started
 
     def _run(self, start: Callable[[ClusterAccess], Coroutine[Any, Any, object]]) -> object:
         return self._loop.run(start, writes=self._writes)

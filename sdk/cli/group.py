@@ -17,6 +17,7 @@ from tallymq.cli.failure import Failure, PartlyDone, required
 from tallymq.cli.group_leave import leave
 from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flags, options_item
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
+from tallymq.cli.group_start import start
 from tallymq.cli.group_unfinished import print_oldest, retry, unfinished
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.slips import warn_of_slips
@@ -80,6 +81,7 @@ DELETED_COLUMNS = (
 
 group = Group("group", help="Consumer groups: their settings, positions and dead letters.")
 group.add_command(reset)
+group.add_command(start)
 group.add_command(leave)
 group.add_command(unfinished)
 group.add_command(retry)

@@ -35,6 +35,7 @@ RESET_COLUMNS = (
     Column("REPLAYED", "replayed", right=True),
     Column("SKIPPED", "skipped", right=True),
     Column("REAPPLY", "reapply"),
+    Column("UNTIL", "until"),
     Column("FINISHED", "finished"),
 )
 
@@ -49,6 +50,7 @@ def reset_item(reset: GroupReset) -> Item:
     examples=(
         "tallymq group reset reports transfers --to '2h ago' --dry-run",
         "tallymq group reset reports transfers --to earliest --reapply",
+        "tallymq group reset reports transfers --to '5h ago' --until '2h ago' --reapply",
         "tallymq group reset reports transfers --to 1500 --queue 2",
     ),
 )
@@ -59,10 +61,21 @@ def reset_item(reset: GroupReset) -> Item:
 @click.option(
     "--reapply", is_flag=True, help="Make inboxes apply the replayed messages again, instead of skipping them."
 )
+@click.option("--until", metavar="TIME|OFFSET", help="With --reapply: only the messages before this position.")
 @click.option("--dry-run", is_flag=True, help="Print the plan and change nothing.")
 @yes_option
 @pass_run
-def reset(run: Run, name: str, topic: str, to: str, queue: int | None, reapply: bool, dry_run: bool, yes: bool) -> None:
+def reset(
+    run: Run,
+    name: str,
+    topic: str,
+    to: str,
+    queue: int | None,
+    reapply: bool,
+    until: str | None,
+    dry_run: bool,
+    yes: bool,
+) -> None:
     """Move the group NAME to another position on TOPIC. Its consumers may keep running.
 
     Messages before the position count as done. Those from it on are delivered again, even dead letters.
@@ -70,7 +83,9 @@ def reset(run: Run, name: str, topic: str, to: str, queue: int | None, reapply: 
     TIME is `2h ago`, `2031-05-06 07:08` (local time), `2031-05-06T07:08:09Z`, or Unix seconds or milliseconds. A number
     of up to nine digits is an offset; write a larger one as `offset:N`.
     """
-    given: dict[str, Any] = {"queue": queue, "reapply": reapply, "operator": _user(), **_target(to, queue)}
+    given: dict[str, Any] = {"queue": queue, "reapply": reapply, "operator": _user(), **_target(to, queue, "--to")}
+    if until is not None:
+        given |= _bound(until, queue)
     for each in (name, topic):
         required(each, writes=yes and not dry_run)
     if dry_run or not yes:
@@ -82,13 +97,22 @@ def reset(run: Run, name: str, topic: str, to: str, queue: int | None, reapply: 
     _print(run.printer, name, run.writer.reset_group(name, topic, **given), dry_run=False)
 
 
-def _target(text: str, queue: int | None) -> Item:
+def _target(text: str, queue: int | None, option: str) -> Item:
     word = text.strip().lower()
     if match := re.fullmatch(r"([0-9]{1,9})|offset[: =]([0-9]{1,18})", word):
         return {"offset": int(match[1] or match[2])}
     if word.isdigit() and queue is not None:
-        raise click.BadParameter(f"write offset:{word} for an offset, or @{word} for a Unix time.", param_hint="--to")
+        raise click.BadParameter(f"write offset:{word} for an offset, or @{word} for a Unix time.", param_hint=option)
     return {"to": start_position(text)}
+
+
+def _bound(text: str, queue: int | None) -> Item:
+    target = _target(text, queue, "--until")
+    if "offset" in target:
+        return {"until_offset": target["offset"]}
+    if isinstance(target["to"], str):
+        raise click.BadParameter("give a time or an offset.", param_hint="--until")
+    return {"until": target["to"]}
 
 
 def _user() -> str:
@@ -108,6 +132,20 @@ def _print(printer: Printer, group: str, done: GroupReset, *, dry_run: bool) -> 
     counts = f"{done.replayed:,} messages replayed, at most {done.skipped:,} skipped"
     printer.heading(f"{verb} {group} on {done.topic} to {done.to}: {counts}.")
     if done.reapply:
-        printer.say("Consumers with an inbox apply the replayed messages again.")
+        _print_reapplied(printer, done)
     elif done.replayed:
         printer.say("Consumers with an inbox skip the messages that they have applied, unless you add --reapply.")
+
+
+def _print_reapplied(printer: Printer, done: GroupReset) -> None:
+    if done.until:
+        # A repeated request has no plan to count from.
+        count = f" ({sum(each.reapplied for each in done.queues):,})" if done.queues else ""
+        printer.say(f"Consumers with an inbox apply the messages before {done.until} again{count}, and skip the rest.")
+    else:
+        printer.say("Consumers with an inbox apply the replayed messages again.")
+    printer.say(
+        "What their handlers publish keeps its ids, so the next inbox skips it, even if its body has changed. A "
+        "Python handler that starts a saga, or publishes with `batch=`, is rolled back, with a dead letter "
+        "`repair held`."
+    )

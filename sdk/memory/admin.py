@@ -29,6 +29,7 @@ from tallymq.proto.broker_logic import (
     resets,
     retry_now,
     search,
+    starts,
     trace,
     unfinished,
 )
@@ -67,7 +68,7 @@ from tallymq.txn.consumption.group import default_group
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.metadata.topic import updated
 from tallymq.txn.model import commands
-from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, QueueInfo, TopicInfo
+from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, QueueInfo, QueuePlan, TopicInfo
 from tallymq.txn.model.outcomes import (
     Cancelled,
     DeadLettersDropped,
@@ -76,7 +77,7 @@ from tallymq.txn.model.outcomes import (
     QueueDropped,
     Redelivered,
 )
-from tallymq.txn.model.types import FilterSetter, TopicPolicy
+from tallymq.txn.model.types import FilterSetter, Reset, TopicPolicy
 from tallymq.txn.queries import lookup, retention
 from tallymq.txn.queries import resets as reset_queries
 from tallymq.txn.queries.delayed import delayed_messages, with_size
@@ -277,20 +278,46 @@ class Admin:
         for earlier, _ in [] if request.dry_run else reset_queries.logged(self._view, group):
             if earlier.request_id == request.request_id:
                 return resets.reset_reply(resets.ResetResult(earlier, []))
-        plans = [
-            plan
-            for queue in resets.queues_to_reset(request, topic)
-            if (plan := reset_queries.plan(self._view, group, topic.name, topic.topic_id, queue, *request.target))
-        ]
+        plans = self._reset_plans(request, topic, request.target)
+        if request.bound:
+            plans = resets.bounded(plans, self._reset_plans(request, topic, request.bound))
         command = resets.begin_command(request, topic, plans, "")
         if request.dry_run:
             return resets.reset_reply(resets.ResetResult(command.reset, plans))
+        return resets.reset_reply(resets.ResetResult(self._carry_out(command), plans))
+
+    def _reset_plans(self, request: resets.ResetRequest, topic: TopicInfo, target: tuple[int, int]) -> list[QueuePlan]:
+        return [
+            plan
+            for queue in resets.queues_to_reset(request, topic)
+            if (plan := reset_queries.plan(self._view, request.group, topic.name, topic.topic_id, queue, *target))
+        ]
+
+    def start_group(self, request: pb.StartGroupRequest) -> pb.StartGroupReply:
+        """Start a group where another one stands."""
+        starts.check_start(request.group, request.topic, request.like)
+        topic = self._topic(request.topic)
+        if starts.earlier_start(self._view, request.group, topic.name, request.like):
+            return starts.start_message(starts.Start(is_repeat=True))
+        other = self._party(self._group(request.like).name, topic)
+        start = starts.plan_start(self._view, topic, self._party(request.group, topic), other)
+        if not request.dry_run:
+            self.update_group(pb.UpdateGroupRequest(name=request.group, topic=topic.name, create=True))
+            self._carry_out(starts.begin_command(request.group, topic, other, ""))
+        return starts.start_message(start)
+
+    def _party(self, group: str, topic: TopicInfo) -> starts.Party:
+        queues = range(len(topic.queue_shards))
+        stakes = [departures.stake_on(self._view, group, topic, each, self._state.now_ms) for each in queues]
+        return starts.Party(group, stakes, any(each.group == group for each in self._consumers.live(topic.name)))
+
+    def _carry_out(self, command: commands.BeginReset) -> Reset:
         self._state.require(command)
         (pending,) = reset_queries.pending(self._view, None, 1)
         for target in pending.targets:
             self._state.require(resets.queue_command(pending, target))
-        self._state.apply(commands.EndReset(group, topic.name, pending.reset.time_ms))
-        return resets.reset_reply(resets.ResetResult(pending.reset, plans))
+        self._state.apply(commands.EndReset(command.group, pending.reset.topic, pending.reset.time_ms))
+        return pending.reset
 
     def find_messages(self, request: pb.FindMessagesRequest) -> frames_pb2.FindMessagesReply:
         """Scan a part of a queue."""
@@ -348,10 +375,8 @@ class Admin:
         check_name(request.group, "group")
         check_name(request.topic, "topic")
         group = self._group(request.group)
-        stakes = []
-        if (topic := lookup.topic(self._view, request.topic)) is not None:
-            queues = range(len(topic.queue_shards))
-            stakes = [departures.stake_on(self._view, group.name, topic, each, self._state.now_ms) for each in queues]
+        topic = lookup.topic(self._view, request.topic)
+        stakes = [] if topic is None else self._party(group.name, topic).stakes
         is_read = any(each.group == group.name for each in self._consumers.live(request.topic))
         departure = departures.plan_departure(group, request.topic, stakes, is_read=is_read)
         if departure.was_member and not request.dry_run:

@@ -19,9 +19,11 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import has_reset
 from tallymq.service.core.survey import ask_each
+from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.commands import EndReset
 from tallymq.txn.model.state import PendingReset
 from tallymq.txn.model.types import QueueTarget
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup, resets
 from tallymq.txn.queries.departures import left_topic_ms
 
@@ -120,8 +122,11 @@ class Resets:
             for target in targets
             if not has_reset(shard, pending.group, pending.topic_id, [target.queue], pending.reset.time_ms)
         ]
-        for start in range(0, len(commands), PROPOSED_AT_ONCE):
-            proposals = (self._cluster.require(shard, each) for each in commands[start : start + PROPOSED_AT_ONCE])
+        await require_version(self._cluster, shard, machine_version(commands))
+        # A start may copy thousands of messages on each queue, and other commands must get their turn in between.
+        step = 1 if pending.reset.like else PROPOSED_AT_ONCE
+        for start in range(0, len(commands), step):
+            proposals = (self._cluster.require(shard, each) for each in commands[start : start + step])
             # Wait for every proposal before raising, so that none is still in flight in the next round.
             for result in await asyncio.gather(*proposals, return_exceptions=True):
                 if isinstance(result, BaseException):

@@ -23,6 +23,7 @@ from tallymq.service.core.admin.groups.handlers import GroupAdmin
 from tallymq.service.core.admin.groups.readers import Readers
 from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
+from tallymq.service.core.admin.groups.starts import StartAdmin
 from tallymq.service.core.admin.groups.unfinished import UnfinishedAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
@@ -84,6 +85,7 @@ class Administration:
         add(ReconciliationAdmin(cluster, pools))
         add(DeadLetterAdmin(cluster))
         add(DepartureAdmin(cluster, readers, self.groups.filter_claims))
+        add(StartAdmin(cluster, readers, self.groups))
         add(UnfinishedAdmin(cluster, authorizer))
         add(DelayedAdmin(cluster, authorizer))
         add(TraceAdmin(cluster, authorizer, pools))

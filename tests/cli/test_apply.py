@@ -452,6 +452,44 @@ def test_a_new_group_on_the_topic_of_an_unnamed_one_is_a_warning_until_it_starts
     wait_for("the end of the warning", lambda: not site.warnings(renamed))
 
 
+BEFORE_SPLIT = '[topics.$]\n[groups.$-stock]\ntopics = ["$"]'
+AFTER_SPLIT = "[topics.$]\n[groups.$-stock]\ntopics = []\n[groups.$-reports.topics.$]\n"
+
+
+@pytest.mark.parametrize(
+    ("start", "lag"), [('start-like = "$-stock"', 1), ('start-at = "earliest"', 3), ('start-at = "latest"', 0)]
+)
+def test_a_topic_moves_to_a_new_group_only_if_the_file_says_where_that_starts(site, start, lag):
+    admin = site.tally.admin
+    site.expect_applied(BEFORE_SPLIT)
+    for _ in range(2):
+        site.tally.publish(site.name, "passed")
+    admin.reset_group(f"{site.name}-stock", site.name, to="latest")
+    site.tally.publish(site.name, "unread")
+
+    refused = site.apply(AFTER_SPLIT, flags="--yes")
+    assert (refused.code, f'start-like = "{site.name}-stock"' in refused.out) == (4, True)
+    assert f"{site.name}-reports" not in admin.list_groups()
+
+    site.expect_applied(AFTER_SPLIT + start, flags="--yes")
+    assert admin.describe_group(f"{site.name}-reports").lag == lag
+    assert admin.describe_group(f"{site.name}-stock").topics == ()
+
+
+def test_a_start_like_a_misspelt_group_is_refused_but_not_one_like_a_group_that_never_read(site):
+    site.expect_applied(BEFORE_SPLIT)
+    assert site.apply(AFTER_SPLIT + 'start-like = "$-stok"', flags="--yes").code == 4
+    assert "has no position" in site.expect_applied(AFTER_SPLIT + 'start-like = "$-stock"', flags="--yes").out
+
+
+@pytest.mark.parametrize(
+    "start",
+    ['start-at = "2h ago"', 'start-like = "$-reports"', "start-like = []", 'start-at = "latest"\nstart-like = "a"'],
+)
+def test_a_wrong_start_is_a_usage_error(site, start):
+    assert site.apply(AFTER_SPLIT + start).code == 2
+
+
 def test_a_tenants_administrator_is_warned_of_a_rename_whose_old_group_a_consumer_created(site):
     admin = f'keys = ["{site.make_key("tenant.key")}"]\ngrants = [{{ role = "admin", tenant = "$" }}]'
     site.expect_applied(f'[tenants.$]\n[topics."$/orders"]\n[users."$/admin"]\n{admin}')

@@ -47,3 +47,12 @@ def test_groups_that_cannot_be_read_in_time_are_counted_and_fail_no_run(apply, s
 def test_a_group_that_was_deleted_meanwhile_is_no_warning(apply, server):
     server.will("GetGroup", Refuse("UNKNOWN_GROUP"))
     assert apply("").data["warnings"] == []
+
+
+def test_start_at_does_not_move_a_group_that_has_started_since_the_plan(apply, server):
+    held = pb.Group(name="shop", held_topics=["clicks"])
+    started = pb.Group(name="shop", held_topics=["clicks"], queues=[{"topic": "clicks"}])
+    server.will("GetGroup", pb.GetGroupReply(group=held), pb.GetGroupReply(group=started))
+    refused = apply('[groups.shop.topics.clicks]\nstart-at = "latest"\n[groups.reports]')
+    assert "since the plan" in refused.error["message"]
+    assert "ResetGroup" not in server.asked

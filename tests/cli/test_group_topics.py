@@ -1,4 +1,4 @@
-"""`tallymq group leave`, and the overrides that `group update` shows and removes."""
+"""`tallymq group leave`, `start` and `reset --until`, and the overrides that `group update` shows and removes."""
 
 from tallymq.proto import admin_pb2 as admin
 from tests.support.cli.outcome import Terminal
@@ -79,3 +79,31 @@ def test_an_override_is_removed(tallymq, server):
 def test_removing_an_override_needs_a_topic_and_nothing_else(tallymq, server):
     assert tallymq("group", "update", "billing", "--remove-override").code == 2
     assert tallymq("group", "update", "billing", "--topic", "t", "--remove-override", "--attempts", "5").code == 2
+
+
+def test_start_says_what_becomes_of_the_dead_letters(tallymq, server):
+    server.will("StartGroup", admin.StartGroupReply(unread=1_200, dead_letters=1))
+    words = ("group", "start", "reports", "orders", "--like", "stock")
+    assert tallymq(*words, "--dry-run", "-o", "json").data["unread"] == 1_200
+    done = tallymq(*words)
+    assert "1,200 unread messages and copies of 1 dead letter" in done.out
+    assert "stock keeps its position and its dead letters" in done.err
+    assert [each.dry_run for each in server.asked["StartGroup"]] == [True, False]
+
+
+BOUNDED = ("group", "reset", "stock", "orders", "--to", "10", "--until", "40", "--reapply", "--yes")
+
+
+def test_a_bounded_reset_counts_what_is_applied_again_and_says_that_ids_stay(tallymq, server):
+    reset = admin.GroupReset(topic="orders", reapply=True, replayed=42, until="offset 40")
+    server.will("ResetGroup", admin.ResetGroupReply(reset=reset, queues=[{"replayed": 42, "reapplied": 30}]))
+    said = tallymq(*BOUNDED).err
+    assert "before offset 40 again (30)" in said
+    assert "publish keeps its ids" in said
+    assert server.asked["ResetGroup"][-1].until_offset == 40
+
+
+def test_a_node_that_would_ignore_the_bound_gets_only_a_dry_run(tallymq, server):
+    server.will("ResetGroup", admin.ResetGroupReply(reset=admin.GroupReset(topic="orders", reapply=True)))
+    assert "UPGRADE_UNFINISHED" in tallymq(*BOUNDED).err
+    assert [each.dry_run for each in server.asked["ResetGroup"]] == [True]

@@ -377,6 +377,7 @@ RANGES = {
     "UpdateWebhookRequest.overlap_ms": (0, webhooks.OVERLAP_MS_MAX),
     "UpdateTopicRequest.max_rate": (0, RATE_MAX),
     "ResetGroupRequest.time_ms": (0, validation.TIME_MS_MAX),
+    "ResetGroupRequest.until_time_ms": (0, validation.TIME_MS_MAX),
     "ListAuditRecordsRequest.since_time_ms": (0, validation.TIME_MS_MAX),
     "ListConnectionsRequest.limit": (0, validation.LIMIT_MAX),
     "ListAuditRecordsRequest.limit": (0, validation.LIMIT_MAX),

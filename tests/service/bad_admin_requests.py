@@ -52,6 +52,13 @@ def unfinished() -> Iterator[tuple[str, str, Make]]:
     yield "RetryMessages", "OUT_OF_RANGE", lambda _: A.RetryMessagesRequest(group="g", topic="t", end_offset=1 << 63)
 
 
+def starts() -> Iterator[tuple[str, str, Make]]:
+    for name, text in NAMELESS:
+        for part in ("group", "topic", "like"):
+            given = {"group": "reports", "topic": "transfers", "like": "bank-b", part: text}
+            yield "StartGroup", name, lambda _, given=given: A.StartGroupRequest(**given)
+
+
 def groups() -> Iterator[tuple[str, str, Make]]:
     for name, text in NAMELESS:
         yield "PutGroup", name, lambda _, text=text: A.PutGroupRequest(name=text)
@@ -107,6 +114,7 @@ def groups() -> Iterator[tuple[str, str, Make]]:
     yield "TraceTransactions", "UNKNOWN_SHARD", lambda _: A.TraceTransactionsRequest(shard=4_000, key="k")
     yield "TraceTransactions", "OUT_OF_RANGE", lambda _: A.TraceTransactionsRequest(key="k", after=b"x")
     yield "ListGroups", "TEXT_TOO_LONG", lambda _: A.ListGroupsRequest(after=LONG)
+    yield from starts()
     yield "ListGroups", "OUT_OF_RANGE", lambda _: A.ListGroupsRequest(limit=1_001)
     yield "ListGroups", "OUT_OF_RANGE", lambda _: A.ListGroupsRequest(after="bank-b", limit=(1 << 32) - 1)
     yield "GetGroup", "UNKNOWN_GROUP", lambda _: A.GetGroupRequest(name="strangers")

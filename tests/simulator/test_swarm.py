@@ -61,7 +61,11 @@ SCENARIOS = {
         [coverage.PURGE_OF_LEASES],
     ),
     "departures": (
-        Plan(features=("departures", "groups in advance", "dead letters"), faults=("kill after entry",)),
+        Plan(
+            features=("departures", "groups in advance", "dead letters"),
+            faults=("kill after entry",),
+            groups=("first", "acme/second"),
+        ),
         [],
     ),
     "administration": (Plan(features=("users", "webhooks", "mirrors", "nodes"), topics=(PLAIN,)), []),

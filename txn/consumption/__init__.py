@@ -8,7 +8,8 @@ Start with `in_flight`, which stores a group's unfinished messages, and then rea
 - Dead letters: `dead_letter` deletes and compacts them, and `redrive` delivers them again.
 - Groups: `group`, `group_options` and `group_deletion`. `provisional` holds messages for a group that has no consumer
   yet, `departure` takes a group off a topic, and `removal` deletes state in chunks.
-- Moving a group: `reset` on a queue, `reset_log` in the metadata shard, and `failover` between mirrored sites.
+- Moving a group: `reset` on a queue, `reset_log` in the metadata shard, `starting` where another group stands, and
+  `failover` between mirrored sites.
 - For inboxes: `replay_epoch` makes one apply a message again, and `unhandled` lists the offsets that have no row.
 
 A *cursor* is one group's state on one queue. A set of offsets, such as `outstanding`, is an integer whose bit n stands

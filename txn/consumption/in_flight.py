@@ -170,3 +170,12 @@ def entries_at(draft: Draft, queue_id: bytes, offset: int) -> Iterator[QueueEntr
         last_key, _ = pairs[-1]
         offset = keys.offset_in(last_key) + 1
         chunk = min(chunk * 4, _ENTRIES_CHUNK_MAX)
+
+
+def is_for(draft: Draft, cursor_id: bytes, entry: QueueEntry) -> bool:
+    """Return whether an entry is for every group, or was redriven for this one or for one that it started like."""
+    if entry.redrive is None or entry.redrive.group_number == keys.group_number_of(cursor_id):
+        return True
+    cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
+    inherited = () if cursor is None else cursor.inherited
+    return any(number == entry.redrive.group_number and entry.first_offset < end for number, end in inherited)

@@ -21,7 +21,15 @@ from msgspec.structs import replace
 from tallymq.txn.consumption import growth, unhandled
 from tallymq.txn.consumption.dead_letter import record_at
 from tallymq.txn.consumption.group import find_cursor
-from tallymq.txn.consumption.in_flight import delete_range, entries_at, has_in_flight, overlapping, put_range, spanning
+from tallymq.txn.consumption.in_flight import (
+    delete_range,
+    entries_at,
+    has_in_flight,
+    is_for,
+    overlapping,
+    put_range,
+    spanning,
+)
 from tallymq.txn.consumption.key_lock import first_token
 from tallymq.txn.consumption.replay_epoch import kept_epochs
 from tallymq.txn.consumption.retry import store_dead_letters
@@ -147,8 +155,11 @@ def requeue(draft: Draft, cursor_id: bytes, cursor: CursorState, due: InFlightRa
     if queue.removing:
         return
     entry = next(entries_at(draft, cursor_id[keys.QUEUE_ID], offset))
-    mark = entry.redrive or Redrive(keys.group_number_of(cursor_id), redrive_id=0)
-    mark = replace(mark, attempts=due.attempt, visible_ms=mark.visible_ms or entry.visible_ms)
+    group_number = keys.group_number_of(cursor_id)
+    mark = entry.redrive or Redrive(group_number, redrive_id=0)
+    mark = replace(
+        mark, group_number=group_number, attempts=due.attempt, visible_ms=mark.visible_ms or entry.visible_ms
+    )
     key_hash = keys.packed_part(entry.key_hashes, offset - entry.first_offset)
     append(draft, cursor.topic, number, entry.source, 1 << record_at(entry, offset), key_hash, mark)
     delete_range(draft, cursor_id, offset, due)
@@ -212,7 +223,7 @@ def entry_for(draft: Draft, cursor_id: bytes, queue: QueueState, offset: int) ->
     if not queue.first_offset <= offset < queue.next_offset:
         return None
     entry = next(entries_at(draft, cursor_id[keys.QUEUE_ID], offset))
-    return entry if entry.redrive is None or entry.redrive.group_number == keys.group_number_of(cursor_id) else None
+    return entry if is_for(draft, cursor_id, entry) else None
 
 
 def attempts_before(entry: QueueEntry) -> int:

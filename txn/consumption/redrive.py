@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from tallymq.txn.consumption import growth, unhandled
 from tallymq.txn.consumption.dead_letter import record_at, reduce
 from tallymq.txn.consumption.group import find_cursor
-from tallymq.txn.consumption.in_flight import entries_at, spanned_bits, spanning, unfinished_bits
+from tallymq.txn.consumption.in_flight import entries_at, is_for, spanned_bits, spanning, unfinished_bits
 from tallymq.txn.consumption.replay_epoch import epoch_at
 from tallymq.txn.messages import hold_queue
 from tallymq.txn.messages.queue import append
@@ -113,7 +113,7 @@ def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
     count = 0
     revived: list[int] = []
     for entry, named in _by_entry(draft, cursor_id[keys.QUEUE_ID], offsets):
-        if entry.redrive is not None and entry.redrive.group_number != group.number:
+        if not is_for(draft, cursor_id, entry):
             continue
         start = named[0]
         end = named[-1] + 1

@@ -24,13 +24,19 @@ STEPS_MAX = 64
 """The most (offset, epoch) pairs per cursor. Beyond that, the lowest offsets return to their original epoch, 0."""
 
 
-def with_epoch(epochs: Epochs, queue: QueueState, offset: int, epoch: int) -> Epochs:
-    """Return `epochs` with a new epoch for the offsets from `offset` up to the present end of the queue."""
-    if offset >= queue.next_offset:
+def with_epoch(epochs: Epochs, queue: QueueState, offset: int, epoch: int, until_offset: int = 0) -> Epochs:
+    """Return `epochs` with a new epoch from `offset` up to `until_offset`, or else the present end of the queue."""
+    end_offset = min(until_offset or queue.next_offset, queue.next_offset)
+    if offset >= end_offset:
         return epochs
     steps = [(first, earlier) for first, earlier in epochs if first < offset]
     steps.append((offset, epoch))
-    steps.append((queue.next_offset, 0))
+    if end_offset < queue.next_offset:
+        # The later messages keep the epochs under which an inbox knows them.
+        steps.append((end_offset, epoch_at(epochs, end_offset)))
+        steps += [(first, earlier) for first, earlier in epochs if first > end_offset]
+    else:
+        steps.append((end_offset, 0))
     # A step ends where the next begins. Drop those whose messages have all been trimmed.
     trimmed_count = sum(end <= queue.first_offset for end, _ in steps[1:])
     del steps[:trimmed_count]

@@ -7,6 +7,8 @@ on, are then removed in chunks by a timer. The group cannot lease on the queue u
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import dead_letter, departure, growth, key_lock, provisional, removal, unhandled
@@ -15,14 +17,22 @@ from tallymq.txn.consumption.in_flight import has_in_flight, watermark_of
 from tallymq.txn.consumption.replay_epoch import kept_epochs, with_epoch
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, jumps, keys
-from tallymq.txn.model.commands import ResetQueue
+from tallymq.txn.model.commands import CopyPosition, ResetQueue
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
-from tallymq.txn.model.state import CursorState, DeadState
+from tallymq.txn.model.state import CursorState, DeadState, QueueState
 
 
-def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
-    """Move a group's cursor, or create it. An offset outside the queue is moved to its nearest end."""
+class Move(NamedTuple):
+    """The queue on which a group is to be moved, and its cursor so far, which is an empty one if it has no position."""
+
+    queue: QueueState
+    cursor_id: bytes
+    old: CursorState
+
+
+def find_move(draft: Draft, command: ResetQueue | CopyPosition) -> Move | Done | Rejection:
+    """Return what a command moves, or Done if the command is a repeat or out of date."""
     group = present(draft, command.group)
     if isinstance(group, Rejection):
         return group
@@ -45,7 +55,19 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
         return Rejection.GROUP_DELETING
     if old.reset_ms >= command.reset_ms:
         return Done()
+    return Move(queue, cursor_id, old)
+
+
+def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
+    """Move a group's cursor, or create it. An offset outside the queue is moved to its nearest end."""
+    move = find_move(draft, command)
+    if not isinstance(move, Move):
+        return move
+    queue, cursor_id, old = move
     offset = min(max(command.offset, queue.first_offset), queue.next_offset)
+    epochs = old.epochs
+    if command.reapply:
+        epochs = with_epoch(epochs, queue, offset, command.reset_ms, command.until_offset)
     token = max(old.lease_last, key_lock.first_token(jumps.rising_ms(draft)))
     if has_in_flight(old) or old.clearing_from:
         clearing_from = keys.in_flight_key(cursor_id, 0)
@@ -64,7 +86,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
         reset_ms=command.reset_ms,
         lease_at_reset=token,
         clearing_from=clearing_from,
-        epochs=with_epoch(old.epochs, queue, offset, command.reset_ms) if command.reapply else old.epochs,
+        epochs=epochs,
         unhandled=unhandled.after_reset(old.unhandled, watermark_of(draft, cursor_id, old), offset),
     )
     _clear(draft, cursor_id, cursor, max(command.limit, 1))

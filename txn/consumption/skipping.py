@@ -10,7 +10,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from tallymq.txn.consumption.group_options import filter_on
-from tallymq.txn.consumption.in_flight import SPAN_MAX, entries_at
+from tallymq.txn.consumption.in_flight import SPAN_MAX, entries_at, is_for
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import FilteredLease, Lease
 from tallymq.txn.model.draft import Draft
@@ -85,8 +85,7 @@ def _with_redriven(
         end = min(entry.first_offset + entry.count - start, size)
         if entry.redrive is not None:
             members = bits.full(end - first) << first
-            is_own = entry.redrive.group_number == keys.group_number_of(cursor_id)
-            skipped = skipped & ~members if is_own else skipped | members
+            skipped = skipped & ~members if is_for(draft, cursor_id, entry) else skipped | members
         if end == size:
             break
         wanted_count = end - (skipped & bits.full(end)).bit_count()

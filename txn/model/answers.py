@@ -129,6 +129,14 @@ class QueuePlan(Struct, frozen=True):
     target_offset: int
     is_trimmed: bool = False
     """For a reset to a time: messages that may be from that time or later are gone."""
+    until_offset: int | None = None
+    """Where the replay epoch ends, if it has a bound."""
+
+    @property
+    def reapplied(self) -> int:
+        """How many messages would get a new replay epoch."""
+        end = self.end_offset if self.until_offset is None else self.until_offset
+        return max(end - self.target_offset, 0)
 
     @property
     def replayed(self) -> int:

@@ -777,7 +777,7 @@ class ResetQueue(BaseCommand, frozen=True, tag=62):
     """Any shard: move a group to `offset` on a queue, unless this reset or a later reset was already applied there.
 
     The command removes at most `limit` keys of the old state, and a timer removes the rest. `deletion` is as in
-    PutGroup.
+    PutGroup. With `reapply`, the new replay epoch ends before `until_offset`, or else at the end of the queue.
     """
 
     group: str
@@ -789,8 +789,25 @@ class ResetQueue(BaseCommand, frozen=True, tag=62):
     reset_ms: int
     reapply: bool
     limit: int
+    until_offset: int = 0
 
     frees_space = True
+
+
+class CopyPosition(BaseCommand, frozen=True, tag=330):
+    """Any shard: give a group the position, the unfinished messages and the dead letters of group `like` on a queue.
+
+    If that group has no position there, the group starts at `offset`. The other fields are as in ResetQueue.
+    """
+
+    group: str
+    deletion: int
+    topic: str
+    topic_id: int
+    queue: int
+    offset: int
+    reset_ms: int
+    like: str
 
 
 class DeleteGroup(BaseCommand, frozen=True, tag=32):
@@ -1342,6 +1359,7 @@ Command = (
     | PutTopicPolicy
     | JoinGroup
     | ResetQueue
+    | CopyPosition
     | PutMirror
     | DeleteMirror
     | StoreCopies

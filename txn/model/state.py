@@ -243,7 +243,7 @@ class Source(Struct, frozen=True):
 
 
 class Redrive(Struct, frozen=True):
-    """Marks a queue entry as appended again for one group. Only the group with `group_number` receives the entry.
+    """Marks a queue entry as appended again for one group. Only that group receives it; see `in_flight.is_for`.
 
     Redriven dead letters keep the `replay_epoch` in which they failed. Otherwise an inbox that had applied the messages
     before the replay would skip them.
@@ -534,6 +534,8 @@ class CursorState(Struct, frozen=True):
     """The next lease takes new messages before due ones; see `consumption.lease`."""
     is_departing: bool = False
     """The group has left the topic. The cursor goes once its state is cleared; see `consumption.departure`."""
+    inherited: tuple[tuple[int, int], ...] = ()
+    """Pairs of a group number and an offset: what was redriven for that group below the offset is also for this one."""
 
 
 class KeptEpochs(Struct, frozen=True):

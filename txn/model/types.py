@@ -35,7 +35,8 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 18: new and due messages take turns in leases, and a leased message remembers when its postponement ended. A will
   stays in its tenant's usage when the time steps back.
 - 19: a group can leave a topic.
-- 20: a group stores who set its filter, and a deleted group leaves the mirrors that follow it.
+- 20: a group stores who set its filter, and a deleted group leaves the mirrors that follow it. A group can start
+  where another stands, and a replay epoch can end before the queue does.
 """
 MACHINE_VERSION_MIN = 19
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -54,6 +55,7 @@ POSTPONING_VERSION = 17
 TURNS_VERSION = 18
 DEPARTURES_VERSION = 19
 FILTER_SETTERS_VERSION = 20
+GROUP_STARTS_VERSION = 20
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -162,7 +164,9 @@ class Reset(Struct, frozen=True):
     """An entry of a group's reset log. `time_ms` increases with each reset of the group, and so identifies it.
 
     `to` describes the target for people. `replayed` and `skipped` are the totals of the plan. With `reapply`, the
-    replayed messages are delivered with `time_ms` as their replay epoch.
+    replayed messages are delivered with `time_ms` as their replay epoch. `until` describes that epoch's bound, if any.
+
+    If `like` names a group, this is a start where that group stands; see `consumption.starting`.
     """
 
     topic: str
@@ -173,13 +177,16 @@ class Reset(Struct, frozen=True):
     replayed: int
     skipped: int
     time_ms: int = 0
+    like: str = ""
+    until: str = ""
 
 
 class QueueTarget(Struct, frozen=True):
-    """The offset at which a reset makes a group continue on a queue."""
+    """The offset at which a reset makes a group continue on a queue. With `Reset.until`, its epoch ends earlier."""
 
     queue: int
     offset: int
+    until_offset: int = 0
 
 
 class Identity(Struct, frozen=True):

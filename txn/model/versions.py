@@ -16,7 +16,7 @@ from msgspec.structs import FieldInfo, fields
 from tallymq.txn.model import commands as c
 from tallymq.txn.model.access import AccessKey
 from tallymq.txn.model.mirror import Mirror
-from tallymq.txn.model.types import Batch, GroupOptions, Quotas, Struct
+from tallymq.txn.model.types import Batch, GroupOptions, QueueTarget, Quotas, Reset, Struct
 
 Condition = Callable[[Any], object]
 
@@ -173,6 +173,11 @@ TABLE = (
     Since(20, GroupOptions, "filter_setter"),
     Since(20, GroupOptions, "inherited_filter_ms"),
     Since(20, c.DeleteGroup, "leaves_mirrors"),
+    Since(20, c.CopyPosition),
+    Since(20, Reset, "like"),
+    Since(20, Reset, "until"),
+    Since(20, QueueTarget, "until_offset"),
+    Since(20, c.ResetQueue, "until_offset"),
 )
 
 

@@ -25,6 +25,7 @@ from tallymq.txn.model.commands import (
     Command,
     CompactDeadLetters,
     Confirm,
+    CopyPosition,
     CountUsage,
     Decide,
     Decision,
@@ -100,6 +101,8 @@ _STATED_COSTS: dict[type[Any], Callable[[Any], int]] = {
     PurgeQueue: lambda command: 2 * command.limit,
     PurgeDelayed: lambda command: 2 * command.limit,
     ResetQueue: lambda command: command.limit,
+    # It may copy thousands of messages, so it gets an entry to itself.
+    CopyPosition: lambda _: APPLY_COST_MAX,
     RetryNow: lambda command: 4 * command.limit,
     StoreCopies: lambda command: sum(batch.count + 1 for batch in command.batches),
     EnsureQueue: lambda command: len(command.groups) + command.grown_count // max(command.queue_count, 1),

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tallymq.txn.consumption import growth, key_lock, provisional
 from tallymq.txn.consumption.group import forgotten, on_topic
 from tallymq.txn.consumption.group_options import is_paused
-from tallymq.txn.consumption.in_flight import entries_at, overlapping, watermark_of, within
+from tallymq.txn.consumption.in_flight import entries_at, is_for, overlapping, watermark_of, within
 from tallymq.txn.consumption.lease import leased_span, next_due_ms
 from tallymq.txn.maintenance.timer import next_timer_ms as _next_timer_ms
 from tallymq.txn.maintenance.trimming import is_held as _is_held
@@ -423,7 +423,7 @@ def browse(
         first, end = max(entry.first_offset, start), min(entry.first_offset + entry.count, start + wanted)
         if entry.redrive is None:
             spans.append(leased_span(topic, queue, entry, first, end - first, scanned))
-        elif entry.redrive.group_number == group_number:
+        elif is_for(draft, keys.cursor_id_of(state.topic_id, queue, group_number), entry):
             retried = replace(scanned, attempt=entry.redrive.attempts)
             spans.append(leased_span(topic, queue, entry, first, end - first, retried))
         if end == start + wanted:

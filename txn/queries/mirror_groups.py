@@ -18,7 +18,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from tallymq.txn.consumption.group import present
-from tallymq.txn.consumption.in_flight import entries_at, watermark_of
+from tallymq.txn.consumption.in_flight import entries_at, is_for, watermark_of
 from tallymq.txn.messages.queue import offset_at
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import AdvanceGroup
@@ -102,7 +102,7 @@ def _retried(
                 yield from [(each, 0) for each in (site, *origins)]
             return
         mark, origin = entry.redrive, entry.source.origin
-        if mark is not None and mark.attempts and mark.group_number == keys.group_number_of(cursor_id):
+        if mark is not None and mark.attempts and is_for(draft, cursor_id, entry):
             yield site, mark.visible_ms
             if origin is not None and origin.site in origins:
                 yield origin.site, origin.visible_time_ms
@@ -125,7 +125,7 @@ def advance_command(
         end = entry.first_offset + entry.count
         origin = entry.source.origin or Origin(site, number, end, entry.visible_ms)
         if entry.redrive is not None:
-            is_done = entry.redrive.group_number != keys.group_number_of(cursor_id)
+            is_done = not is_for(draft, cursor_id, entry)
         else:
             # After a reset, older messages must be delivered again, even those that were replicated later.
             is_after_reset = min(entry.visible_ms, origin.visible_time_ms) > cursor.reset_ms

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter
-from tallymq.txn.consumption.in_flight import entries_at, unfinished_bits, watermark_of
+from tallymq.txn.consumption.in_flight import entries_at, is_for, unfinished_bits, watermark_of
 from tallymq.txn.consumption.redrive import dead_bits
 from tallymq.txn.consumption.replay_epoch import epoch_at
 from tallymq.txn.messages.queue import find_by_id
@@ -32,7 +32,6 @@ class Progress:
 
     def __init__(self, view: View, group: GroupState, topic: str, number: int, queue: QueueState) -> None:
         self._draft = reading(view)
-        self._group_number = group.number
         self._cursor_id = keys.cursor_id_of(queue.topic_id, number, group.number)
         cursor = self._draft.get(keys.cursor_key(self._cursor_id), CursorState) if group.number else None
         self.cursor = unhandled.under_filter(cursor or CursorState("", topic, 0), group)
@@ -56,7 +55,7 @@ class Progress:
     def entries(self, start: int, end: int) -> Iterator[QueueEntry]:
         """Yield the queue entries that hold those offsets, except what was redriven for other groups."""
         for entry in entries_at(self._draft, self._cursor_id[keys.QUEUE_ID], start):
-            if entry.redrive is None or entry.redrive.group_number == self._group_number:
+            if is_for(self._draft, self._cursor_id, entry):
                 yield entry
             if entry.first_offset + entry.count >= end:
                 return

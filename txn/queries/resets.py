@@ -64,3 +64,15 @@ def logged(view: View, group: str) -> list[tuple[Reset, bool]]:
         return found is None or found.reset != reset
 
     return [(each, is_finished(each)) for each in (draft.get(keys.reset_log_key(group), ResetLog) or ResetLog()).resets]
+
+
+def pending_start(view: View, group: str, topic: str) -> PendingReset | None:
+    """Return a group's start like another on a topic, if some shard has yet to carry it out."""
+    found = reading(view).get(keys.pending_reset_key(group, topic), PendingReset)
+    return found if found is not None and found.reset.like else None
+
+
+def starts_like(view: View, like: str) -> list[PendingReset]:
+    """Return the pending starts that still need the state of this group."""
+    found = reading(view).scan(keys.PENDING_RESETS, keys.end_of(keys.PENDING_RESETS), PendingReset)
+    return [each for _, each in found if each.reset.like == like]

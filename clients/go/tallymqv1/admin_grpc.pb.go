@@ -34,6 +34,7 @@ const (
 	Admin_GetGroup_FullMethodName               = "/tallymq.v1.Admin/GetGroup"
 	Admin_DeleteGroup_FullMethodName            = "/tallymq.v1.Admin/DeleteGroup"
 	Admin_LeaveTopic_FullMethodName             = "/tallymq.v1.Admin/LeaveTopic"
+	Admin_StartGroup_FullMethodName             = "/tallymq.v1.Admin/StartGroup"
 	Admin_ListUnfinishedMessages_FullMethodName = "/tallymq.v1.Admin/ListUnfinishedMessages"
 	Admin_RetryMessages_FullMethodName          = "/tallymq.v1.Admin/RetryMessages"
 	Admin_ListDeadLetters_FullMethodName        = "/tallymq.v1.Admin/ListDeadLetters"
@@ -170,6 +171,8 @@ type AdminClient interface {
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupReply, error)
 	// Takes a group off one of its topics.
 	LeaveTopic(ctx context.Context, in *LeaveTopicRequest, opts ...grpc.CallOption) (*LeaveTopicReply, error)
+	// Starts a group on a topic where another group stands.
+	StartGroup(ctx context.Context, in *StartGroupRequest, opts ...grpc.CallOption) (*StartGroupReply, error)
 	// Lists a group's oldest unfinished messages, with their keys and errors.
 	ListUnfinishedMessages(ctx context.Context, in *ListUnfinishedMessagesRequest, opts ...grpc.CallOption) (*ListUnfinishedMessagesReply, error)
 	// Makes retrying and postponed messages due now. Nodes other than the queue's leader return NOT_LEADER.
@@ -480,6 +483,16 @@ func (c *adminClient) LeaveTopic(ctx context.Context, in *LeaveTopicRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LeaveTopicReply)
 	err := c.cc.Invoke(ctx, Admin_LeaveTopic_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) StartGroup(ctx context.Context, in *StartGroupRequest, opts ...grpc.CallOption) (*StartGroupReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StartGroupReply)
+	err := c.cc.Invoke(ctx, Admin_StartGroup_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1412,6 +1425,8 @@ type AdminServer interface {
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupReply, error)
 	// Takes a group off one of its topics.
 	LeaveTopic(context.Context, *LeaveTopicRequest) (*LeaveTopicReply, error)
+	// Starts a group on a topic where another group stands.
+	StartGroup(context.Context, *StartGroupRequest) (*StartGroupReply, error)
 	// Lists a group's oldest unfinished messages, with their keys and errors.
 	ListUnfinishedMessages(context.Context, *ListUnfinishedMessagesRequest) (*ListUnfinishedMessagesReply, error)
 	// Makes retrying and postponed messages due now. Nodes other than the queue's leader return NOT_LEADER.
@@ -1636,6 +1651,9 @@ func (UnimplementedAdminServer) DeleteGroup(context.Context, *DeleteGroupRequest
 }
 func (UnimplementedAdminServer) LeaveTopic(context.Context, *LeaveTopicRequest) (*LeaveTopicReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method LeaveTopic not implemented")
+}
+func (UnimplementedAdminServer) StartGroup(context.Context, *StartGroupRequest) (*StartGroupReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method StartGroup not implemented")
 }
 func (UnimplementedAdminServer) ListUnfinishedMessages(context.Context, *ListUnfinishedMessagesRequest) (*ListUnfinishedMessagesReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListUnfinishedMessages not implemented")
@@ -2152,6 +2170,24 @@ func _Admin_LeaveTopic_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).LeaveTopic(ctx, req.(*LeaveTopicRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_StartGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartGroupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).StartGroup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_StartGroup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).StartGroup(ctx, req.(*StartGroupRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -3798,6 +3834,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "LeaveTopic",
 			Handler:    _Admin_LeaveTopic_Handler,
+		},
+		{
+			MethodName: "StartGroup",
+			Handler:    _Admin_StartGroup_Handler,
 		},
 		{
 			MethodName: "ListUnfinishedMessages",

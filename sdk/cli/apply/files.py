@@ -57,12 +57,20 @@ class Lookalike:
     earlier_name: str
 
 
+@dataclass(frozen=True)
+class Start:
+    """Where a group begins on a topic that is new to it: `like` another group, or else `at` "earliest" or "latest"."""
+
+    like: str = ""
+    at: str = ""
+
+
 @dataclass
 class Declared:
     """The settings of each object, by name.
 
-    A group may also have `topics`, with its settings on each. A user has `grants`, and `keys`: the hash of each key by
-    its id, or "" for a key that must exist already.
+    A group may also have `topics`, with its settings on each, and perhaps a `start`. A user has `grants`, and `keys`:
+    the hash of each key by its id, or "" for a key that must exist already.
     """
 
     cluster: str = ""
@@ -191,11 +199,26 @@ def _read_group(name: str, table: Mapping[str, Any], into: Settings) -> None:
         for each, settings in given.items():
             with _at(f"topics.{each}"):
                 on_topic = earlier.setdefault(check_name(each, "Topic"), {})
-                _read(_table(settings, "it"), GROUP_TOPIC_OPTIONS, on_topic)
+                if start := _read(_table(settings, "it"), GROUP_TOPIC_OPTIONS, on_topic, ("start-like", "start-at")):
+                    on_topic["start"] = _start_of(name, start)
                 _check_filter(on_topic)
     elif given is not None:
         with _at("topics"):
             into["topics"] = {check_name(_text_of(each), "Topic"): earlier.get(each, {}) for each in _list(given)}
+
+
+def _start_of(name: str, given: Mapping[str, Any]) -> Start:
+    if len(given) > 1:
+        raise Failure(Exit.USAGE, "give start-like or start-at, not both.")
+    if "start-at" in given:
+        if given["start-at"] not in ("earliest", "latest"):
+            raise Failure(Exit.USAGE, 'start-at is "earliest" or "latest".')
+        return Start(at=given["start-at"])
+    with _at("start-like"):
+        like = check_name(_text_of(given["start-like"]), "Consumer group")
+        if like == name:
+            raise Failure(Exit.USAGE, "it must name another group.")
+    return Start(like=like)
 
 
 def _check_filter(settings: Settings) -> None:

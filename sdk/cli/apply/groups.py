@@ -12,6 +12,7 @@ from tallymq.cli.apply.files import GROUP_OPTIONS, GROUP_TOPIC_OPTIONS, Settings
 from tallymq.cli.apply.leftovers import leftovers_of_group
 from tallymq.cli.apply.other_groups import warn_of_other_groups
 from tallymq.cli.apply.plan import Change, Phase, Plan, Step, changes_of, differing
+from tallymq.cli.apply.starts import Newcomer, plan_starts
 from tallymq.cli.command import Run
 from tallymq.cli.group import settings_item
 from tallymq.cli.group_options import options_item
@@ -30,17 +31,26 @@ def plan_groups(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
     """Add the steps that create or change groups. The topics must have been planned."""
     plan.note_names("group", declared, run.reader.list_groups())
     new_groups = {}
+    newcomers = []
+    readers = set()
     with tracking(run.printer, "Comparing the groups", declared.items()) as tracked:
         for name, wanted in tracked:
-            if name in plan.missing["group"]:
-                status = None
-                is_new = True
-            else:
-                # An earlier run may have created the group. A rename can be undone until a consumer starts.
-                status, is_new = run.reader.describe_group_and_start(name)
-            if is_new:
-                new_groups[name] = wanted.get("topics", {})
+            status = None
+            started: set[str] = set()
+            if name not in plan.missing["group"]:
+                status, started = run.reader.describe_group_and_start(name)
+            readers |= {(name, topic) for topic in started}
+            starts = {topic: on_topic.get("start") for topic, on_topic in wanted.get("topics", {}).items()}
+            # An earlier run may have created the group. A rename can be undone until a consumer starts.
+            if not started and not (status and status.missing_shards):
+                new_groups[name] = [topic for topic, start in starts.items() if start is None]
+            newcomers += [
+                Newcomer(name, topic, start, is_held=status is not None and topic in status.topics)
+                for topic, start in starts.items()
+                if topic not in started
+            ]
             _plan_group_with_topics(run, plan, name, wanted, status)
+    plan_starts(run, plan, newcomers, readers)
     warn_of_other_groups(run, plan, new_groups)
 
 
@@ -51,7 +61,8 @@ def _plan_group_with_topics(run: Run, plan: Plan, name: str, wanted: Settings, s
     for topic, on_topic in topics.items():
         plan.warn_if_unknown(f"Group {name}", "topic", topic)
         plan.warnings += slips_of(f"Group {name} on {topic}", on_topic)
-        _plan_topic(run, plan, name, topic, on_topic, own, status)
+        settings = {key: value for key, value in on_topic.items() if key != "start"}
+        _plan_topic(run, plan, name, topic, settings, own, status)
     if status is None:
         return
     if status.missing_shards:

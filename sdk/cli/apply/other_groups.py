@@ -24,7 +24,7 @@ _SHARED_SUBSCRIPTION = re.compile(r".+\.[0-9a-f]{16}")
 def warn_of_other_groups(run: Run, plan: Plan, new_groups: Mapping[str, Collection[str]]) -> None:
     """Warn of those groups' leftover settings, and of new groups that take their topics.
 
-    `new_groups` has the declared topics of each group that has never been given a message.
+    `new_groups` has each group that has never been given a message, with the topics for which no file gives a start.
     """
     names = [name for name in plan.unnamed["group"] if not _SHARED_SUBSCRIPTION.fullmatch(name)]
     topics_of_others = {}
@@ -73,7 +73,8 @@ def _warn_of_rename(plan: Plan, name: str, topics: set[str], topics_of_others: M
     plan.warnings.append(
         f"The new group {name} takes {_listed(shared)}, like {_listed(others)}, which no file names. If a service was "
         f"renamed, {name} gets every retained message again, and the inbox does not skip them. Keep the old group's "
-        f"name, in the files and in the consumer. If {name} does other work, name the old group in a file too."
+        f"name, in the files and in the consumer, or give {name} a start-like. If {name} does other work, name the "
+        "old group in a file too."
     )
 
 

@@ -28,9 +28,10 @@ class Phase(IntEnum):
     TENANTS = 1
     GROUPS = 2
     TOPICS = 3
-    KEYS = 4
-    GRANTS = 5
-    REVOCATIONS = 6
+    STARTS = 4
+    KEYS = 5
+    GRANTS = 6
+    REVOCATIONS = 7
 
 
 @dataclass(frozen=True)

@@ -29,7 +29,7 @@ RECORDED = frozenset(
         *("until_time_ms", "message_id", "transaction_id", "commit", "token_lifetime_ms"),
         *("client_address", "peer_address", "version", "changes", "grants", "mode", "administrator", "id", "key_id"),
         *("expires_ms", "kind", "skip_held", "beside", "keep_order"),
-        *("delayed", "since_time_ms", "before_time_ms", "first_offset", "end_offset"),
+        *("delayed", "since_time_ms", "before_time_ms", "first_offset", "end_offset", "like", "until_offset"),
     }
 )
 """The arguments, and fields of arguments, that a record shows. None of them may hold a secret or a message body."""

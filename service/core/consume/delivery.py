@@ -25,7 +25,7 @@ from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.priorities import PriorityGate, PriorityGates
 from tallymq.service.core.consume.rotations import Rotations
 from tallymq.service.core.consume.unfiltered import Unfiltered
-from tallymq.service.core.errors import Refused, from_outcome
+from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.shares.time_slices import TimeSlices
@@ -33,7 +33,7 @@ from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Extend, Lease, LeasedRange
 from tallymq.txn.model.outcomes import Leased, LeasedSpan, Rejection
-from tallymq.txn.queries import lookup
+from tallymq.txn.queries import lookup, resets
 
 RETRY_S, RETRY_S_MAX = 0.2, 5.0
 """Backoff after a failed lease, or while the shard has not created the queue.
@@ -95,6 +95,7 @@ class Dispatcher:
         self._may_have_messages = True
         self._found = 0
         """An upper bound on the number of messages that the next lease will find."""
+        self._has_leased = False
         self._filtered = FilteredLeases(cluster, self.shard, topic.topic_id, unfiltered)
         self._unfiltered = unfiltered
         self._recheck: asyncio.TimerHandle | None = None
@@ -239,7 +240,20 @@ class Dispatcher:
             has_more = taken >= reserved[0] and self._found > 0 and self._gate is None
             given = self._reserve() if has_more or self._can_work() else None
 
+    def _require_position_copied(self) -> None:
+        """Raise Refused while the group is to start like another, or a lease would begin at the oldest message.
+
+        The start is refused while the group has consumers, so a check before the first lease is enough.
+        """
+        pending = resets.pending_start(self._cluster.metadata.view, self.group, self.topic)
+        moved_ms = resets.last_reset_ms(self.shard.view, self.group, self.topic_id, self.queue) if pending else 0
+        if pending and moved_ms < pending.reset.time_ms:
+            raise Refused(Error.RESET_IN_PROGRESS, self.group)
+
     async def _lease(self, member: Member, reserved: tuple[int, int]) -> list[Delivered]:
+        if not self._has_leased:
+            self._require_position_copied()
+            self._has_leased = True
         command = self._command(member, reserved)
         # Assume that the group has no filter until a lease is rejected, so that groups without a filter never pay for
         # the lookup.

@@ -20,6 +20,7 @@ from tallymq.service.core.admin.groups.departures import DepartureAdmin
 from tallymq.service.core.admin.groups.handlers import GroupAdmin, may_put_group, may_update_group
 from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
+from tallymq.service.core.admin.groups.starts import StartAdmin
 from tallymq.service.core.admin.groups.unfinished import UnfinishedAdmin, may_list_unfinished
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin, may_create_topic
@@ -183,6 +184,12 @@ OPERATIONS = Table({
     DepartureAdmin: (
         Operation("admin.groups.leave_topic", DepartureAdmin.leave_topic, METADATA,
                   both(may(ADMINISTER, "consumer_group", "group"), may(DESCRIBE, "topic", "topic")),
+                  audit=Audit("consumer_group", "group")),
+    ),
+    StartAdmin: (
+        Operation("admin.groups.start_group", StartAdmin.start_group, METADATA,
+                  both(both(may(ADMINISTER, "consumer_group", "group"), may(DESCRIBE, "topic", "topic")),
+                       may(DESCRIBE, "consumer_group", "like")),
                   audit=Audit("consumer_group", "group")),
     ),
     UnfinishedAdmin: (

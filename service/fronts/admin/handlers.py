@@ -19,6 +19,7 @@ from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.proto.broker_logic.purges import purge_of
 from tallymq.proto.broker_logic.retry_now import retry_of
 from tallymq.proto.broker_logic.search import found_reply, search_of
+from tallymq.proto.broker_logic.starts import start_message
 from tallymq.proto.broker_logic.topics import changes_of, holder_message, options_of, topic_message
 from tallymq.proto.broker_logic.trace import trace_of
 from tallymq.proto.key_hashes import is_beside
@@ -40,6 +41,7 @@ from tallymq.service.core.admin.groups.departures import DepartureAdmin
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
 from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
+from tallymq.service.core.admin.groups.starts import StartAdmin
 from tallymq.service.core.admin.groups.unfinished import UnfinishedAdmin
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
@@ -193,6 +195,10 @@ class Admin(AccessHandlers):
     async def leave_topic(self, request: pb.LeaveTopicRequest, principal: Principal) -> pb.LeaveTopicReply:
         arguments = principal, request.group, request.topic
         return departure_message(await self._call(DepartureAdmin.leave_topic, *arguments, dry_run=request.dry_run))
+
+    async def start_group(self, request: pb.StartGroupRequest, principal: Principal) -> pb.StartGroupReply:
+        arguments = principal, request.group, request.topic, request.like
+        return start_message(await self._call(StartAdmin.start_group, *arguments, dry_run=request.dry_run))
 
     async def list_dead_letters(
         self, request: pb.ListDeadLettersRequest, principal: Principal

@@ -129,6 +129,7 @@ ADMIN_ROUTES = (
     _route("PATCH /v1/groups/{name}", "UpdateGroup"),
     _route("POST /v1/topics/{topic}/groups/{group}/reset", "ResetGroup", ["to"]),
     _route("POST /v1/topics/{topic}/groups/{group}/leave", "LeaveTopic"),
+    _route("POST /v1/topics/{topic}/groups/{group}/start", "StartGroup", ["like"]),
     _route("GET /v1/groups/{name}", "GetGroup"),
     _route("DELETE /v1/groups/{name}", "DeleteGroup"),
     _route("GET /v1/groups/{group}/unfinished-messages", "ListUnfinishedMessages"),

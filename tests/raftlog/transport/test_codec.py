@@ -71,6 +71,12 @@ def keyed(length: int, *key_hashes: int) -> Batch:
     return Batch("orders", 3, 8, len(key_hashes), 0, length, 0xFFFFFFFF, (), key_hashes)
 
 
+STARTS = [
+    c.ResetQueue("g", 3, "t", 5, 1_023, 1 << 40, 1 << 41, True, 256, until_offset=1 << 42),
+    c.BeginReset("g", 5, Reset("t", "earliest", "", "r", True, 1, 2, until="offset 9"), (QueueTarget(0, 1, 9),)),
+    c.BeginReset("g", 5, Reset("t", "like h", "", "r", False, 0, 0, like="h"), (QueueTarget(0, 1),)),
+    c.CopyPosition("g", 3, "t", 5, 1_023, 1 << 40, 1 << 41, "h"),
+]
 COMMANDS = [
     c.Barrier(),
     c.Publish(IDENTITY, "group", "principal", (batch(5), batch(0, 1, 2))),
@@ -100,6 +106,7 @@ COMMANDS = [
     c.LeaveTopic("g", "t"),
     c.UpdateGroup("g", GroupOptions("t", tags="a", filter_setter=2, inherited_filter_ms=1 << 40), ("tags",)),
     c.DeleteGroup("g", leaves_mirrors=True),
+    *STARTS,
     c.CopyDeparture("g", 9, (GroupOptions("t", left_ms=1 << 40),), 8),
     c.PutNode("n1", "n1:7070", "n1", 7071, "z"),
     c.PutNode("n1", "n1:7070", "n1", 7071, "z", nodes_max=16),
@@ -414,6 +421,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert {machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
     assert {machine_version([command]) for command in SHIPMENTS} == {13}
     assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == 14
+    assert {machine_version([command]) for command in STARTS} == {20}
     assert machine_version(COMMANDS) == 20
     assert machine_version([c.RaiseVersion(8)]) == 8
 

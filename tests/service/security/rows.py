@@ -212,6 +212,12 @@ RESOURCES = (
     Row("Admin.UpdateGroup", group("administer"), lambda n: {"name": n.group, "options": {"paused": False}}),
     Row("Admin.ResetGroup", DEAD_LETTERS, lambda n: position(n) | {"to": "RESET_TO_LATEST", "dry_run": True}),
     Row("Admin.LeaveTopic", DEAD_LETTERS, lambda n: position(n) | {"group": f"{n.group}-none"}, "UNKNOWN_GROUP"),
+    Row(
+        "Admin.StartGroup",
+        DEAD_LETTERS + on("consumer_group", "acme/stock")("describe"),
+        lambda n: position(n) | {"like": "acme/stock"},
+        "UNKNOWN_GROUP",
+    ),
     Row("Admin.ListGroups", ()),
     Row("Admin.GetGroup", group("describe"), lambda n: {"name": n.group}),
     Row("Admin.DeleteGroup", group("administer"), lambda n: {"name": f"{n.group}-none"}, "UNKNOWN_GROUP"),

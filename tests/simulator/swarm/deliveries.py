@@ -6,6 +6,7 @@ commands and their results. It knows nothing of in-flight ranges, key locks or s
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -60,6 +61,8 @@ class Position:
     reset_ms: int = 0
     purge_end: int = 0
     """An unfinished purge may have moved the group past the offsets below this one."""
+    inherited: frozenset[int] = frozenset()
+    """The offsets of the copies that were redriven for a group that this one has started like."""
 
 
 class Deliveries:
@@ -99,7 +102,8 @@ class Deliveries:
             message = queue.messages[offset]
             matches = place.group != FILTERED or message.tag == FILTERED
             # A copy for one group bypasses its filter.
-            is_wanted = message.only_for == place.group_number if message.only_for else matches
+            is_own_copy = message.only_for == place.group_number or offset in position.inherited
+            is_wanted = is_own_copy if message.only_for else matches
             if is_wanted and offset not in position.finished:
                 yield offset, message
 
@@ -168,7 +172,21 @@ class Deliveries:
         if command.reset_ms > old.reset_ms:
             start = min(max(command.offset, queue.first_offset), len(queue.messages))
             dead = {offset for offset in old.dead if offset < start}
-            self.positions[place] = Position(start, dead=dead, reset_ms=command.reset_ms)
+            self.positions[place] = Position(start, dead=dead, reset_ms=command.reset_ms, inherited=old.inherited)
+
+    def started_like(self, place: Place, other: Place, command: c.CopyPosition, next_offset: int | None) -> None:
+        """Note that a group has got the other's position, or the planned one if the other has no `next_offset`."""
+        if command.reset_ms <= self.positions[place].reset_ms:
+            return
+        position = deepcopy(self.positions[other]) if next_offset is not None else Position(command.offset)
+        messages = self.queues[place[2:]].messages
+        copies = {offset for offset, each in enumerate(messages) if 0 != each.only_for == other.group_number}
+        position.inherited |= copies
+        # The other group has skipped what was redriven for this one.
+        passed = {offset for offset, each in enumerate(messages[: next_offset or 0]) if each.only_for}
+        position.finished |= passed - position.inherited
+        position.reset_ms = command.reset_ms
+        self.positions[place] = position
 
     def left(self, group_number: int, topic_id: int) -> None:
         """Note that a group has left a topic. If it returns, it is owed every message that is still there."""

@@ -235,6 +235,11 @@ class ShardModel:
                 deliveries.settled(places, command, result, self.stamped_ms)
             case c.ResetQueue() if command.reset_ms > self._left_ms.get((place.group_number, command.topic), 0):
                 deliveries.reset(place, command)
+            case c.CopyPosition() if command.reset_ms > self._left_ms.get((place.group_number, command.topic), 0):
+                other = self.place(command.like, command.topic, command.queue)
+                has_position = lookup.has_position(self.view, command.like, place.topic_id, place.queue)
+                found = lookup.group_queue(self.view, command.like, command.topic, place.queue)
+                deliveries.started_like(place, other, command, found.next_offset if has_position else None)
             case c.LeaveTopic():
                 self.follow_departures(command.name, [command.topic])
             case c.CopyDeparture() | c.PutGroup(new_only=False):

@@ -15,7 +15,8 @@ from tallymq.txn.queries.cross_shard import recorded_version
 
 FEATURES_BY_VERSION = {
     FILTER_SETTERS_VERSION: (
-        "filters that end with their consumers, mirrored filters, and the deletion of mirrored groups"
+        "filters that end with their consumers, mirrored filters, the deletion of mirrored groups, `group start`, and "
+        "`group reset --until`"
     ),
 }
 """What waits for each state machine version above the minimum, in an operator's words."""

@@ -6,6 +6,7 @@ import structlog
 
 from tallymq.proto.broker_logic.departures import Departure, plan_departure
 from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.starts import require_not_copied
 from tallymq.proto.broker_logic.validation import check_name
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.groups.handlers import find_group
@@ -39,6 +40,7 @@ class DepartureAdmin:
         cluster = self._cluster
         await cluster.catch_up(cluster.metadata)
         info = await find_group(cluster, group)
+        require_not_copied(cluster.metadata.view, group, topic)
         # A deleted topic has no queues, but the group may still have options for it.
         found = cluster.find_topic(topic)
         is_read = found is not None and await self._readers.is_read(group, found)

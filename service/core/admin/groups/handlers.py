@@ -25,6 +25,7 @@ from tallymq.proto.broker_logic.groups import (
 from tallymq.proto.broker_logic.handler_conflicts import HandlerConflict
 from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.proto.broker_logic.scanning import filter_after
+from tallymq.proto.broker_logic.starts import require_not_copied
 from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
@@ -247,6 +248,7 @@ class GroupAdmin:
         await self._cluster.catch_up(metadata)
         if not await self._is_being_deleted(name):
             await find_group(self._cluster, name)
+            require_not_copied(metadata.view, name)
             await self._require_unused(name)
             mirrors = [each.name for each in following(reading(metadata.view), name)]
             if mirrors:

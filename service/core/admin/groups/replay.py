@@ -7,7 +7,14 @@ from collections import defaultdict
 import structlog
 from msgspec.structs import asdict
 
-from tallymq.proto.broker_logic.resets import ResetRequest, ResetResult, begin_command, check_reset, queues_to_reset
+from tallymq.proto.broker_logic.resets import (
+    ResetRequest,
+    ResetResult,
+    begin_command,
+    bounded,
+    check_reset,
+    queues_to_reset,
+)
 from tallymq.proto.broker_logic.search import Found, Search, check_search, scan
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.groups.handlers import find_group
@@ -18,8 +25,10 @@ from tallymq.service.core.queries.replica_queries import reset_plans
 from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.survey import ask_each
+from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
-from tallymq.txn.model.types import Reset
+from tallymq.txn.model.types import GROUP_STARTS_VERSION, Reset
+from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import resets
 
 SCANS_MAX = 2
@@ -47,10 +56,14 @@ class ReplayAdmin:
         if not request.dry_run and (earlier := self._logged(group, request.request_id)):
             return ResetResult(await self._until_finished(group, earlier), [])
         topic = self._cluster.topic(request.topic)
-        plans = await self._plan(request, topic)
+        plans = await self._plan(request, topic, request.target)
+        if request.bound:
+            require_support(self._cluster, metadata, GROUP_STARTS_VERSION)
+            plans = bounded(plans, await self._plan(request, topic, request.bound))
         command = begin_command(request, topic, plans, principal.name)
         if request.dry_run:
             return ResetResult(command.reset, plans)
+        await require_version(self._cluster, metadata, machine_version([command]))
         await self._cluster.require(metadata, command)
         reset = self._logged(group, command.reset.request_id)
         if reset is None:
@@ -69,14 +82,14 @@ class ReplayAdmin:
                 await self._cluster.query_slice.pause()
         return found
 
-    async def _plan(self, request: ResetRequest, topic: TopicInfo) -> list[QueuePlan]:
+    async def _plan(self, request: ResetRequest, topic: TopicInfo, target: tuple[int, int]) -> list[QueuePlan]:
         """Ask each shard's leader: with a stale replica, `latest` would not skip everything."""
         by_shard = defaultdict[int, list[int]](list)
         for queue in (queues := queues_to_reset(request, topic)):
             by_shard[topic.queue_shards[queue]].append(queue)
 
         async def plan(shard: Shard) -> list[QueuePlan]:
-            arguments = (request.group, topic, by_shard[shard.number], *request.target)
+            arguments = (request.group, topic, by_shard[shard.number], *target)
             return await self._cluster.query_leader(reset_plans, shard, *arguments)
 
         answers, errors = await ask_each(plan, [self._cluster.shards[number] for number in by_shard])

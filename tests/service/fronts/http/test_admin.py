@@ -121,6 +121,16 @@ async def test_a_group_leaves_a_topic_unless_it_polls_it(http: Http) -> None:
     assert (await http.ok("GET /v1/groups/idle"))["group"]["queues"] == []
 
 
+async def test_a_group_starts_where_another_stands(http: Http) -> None:
+    await http.ok("PATCH /v1/groups/stock", json={"create": True, "topic": "orders"})
+    await http.ok("POST /v1/topics/orders/messages", data=b"passed")
+    await http.ok("POST /v1/topics/orders/groups/stock/reset", json={"to": "latest"})
+    sent = await http.ok("POST /v1/topics/orders/messages", data=b"unread")
+    assert (await http.ok("POST /v1/topics/orders/groups/reports/start", json={"like": "stock"}))["unread"] == 1
+    received = await http.ok("POST /v1/topics/orders/groups/reports/receive?wait_ms=30000")
+    assert [each["id"] for each in received["messages"]] == sent["message_ids"]
+
+
 async def test_a_priority_topic_delivers_urgent_messages_first(http: Http) -> None:
     await http.ok("PUT /v1/topics/jobs", json={"settings": {"priority": True}})
     await http.ok("POST /v1/topics/jobs/messages", data=b"low")

@@ -3,7 +3,7 @@
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION, GROUP_STARTS_VERSION, QueueTarget, Reset
 from tests.simulator.swarm.actions.client import Client, action
 from tests.simulator.swarm.deliveries import FILTERED
 
@@ -80,13 +80,35 @@ async def leave_and_return(client: Client) -> None:
     await client.propose(c.LeaveTopic(client.group(), client.source()))
 
 
+@action("departures", 0.3, c.BeginReset)
+async def start_group(client: Client) -> None:
+    """It is usually refused, because the other group has consumers."""
+    like = client.chance.choice(client.world.shape.groups)
+    await client.admin("StartGroup", group="late", topic=client.topic(), like=like)
+
+
+@action("departures", 2, c.BeginReset, c.CopyPosition)
+async def start_while_reading(client: Client) -> None:
+    """Skip the checks, as if consumers of both groups had come just after them."""
+    cluster = client.parts.cluster
+    group, like = client.chance.sample((*client.world.shape.groups, "late"), 2)
+    topic, _ = await client.queue(client.topic())
+    await require_version(cluster, cluster.metadata, GROUP_STARTS_VERSION)
+    start = Reset(topic.name, f"like {like}", "", str(client.chance.getrandbits(64)), False, 0, 0, like=like)
+    targets = tuple(QueueTarget(queue, 0) for queue in range(len(topic.queue_shards)))
+    await client.propose(c.BeginReset(group, topic.topic_id, start, targets))
+
+
 @action("resets", 1.2, c.BeginReset, c.ResetQueue, c.EndReset)
 async def reset(client: Client) -> None:
     topic, queue = await client.queue(client.source())
     to = client.chance.choice((pb.RESET_TO_EARLIEST, pb.RESET_TO_LATEST, pb.RESET_TO_TIME))
     fields = {"time_ms": client.world.now_ms - client.chance.randrange(3_000)} if to == pb.RESET_TO_TIME else {}
     fields |= {"queue": queue} if client.maybe(0.3) else {}
-    await client.admin("ResetGroup", group=client.group(), topic=topic.name, to=to, reapply=client.maybe(), **fields)
+    if client.maybe():
+        fields["reapply"] = True
+        fields["until_time_ms"] = client.world.now_ms if client.maybe(0.3) else 0
+    await client.admin("ResetGroup", group=client.group(), topic=topic.name, to=to, **fields)
 
 
 @action("dead letters", 1.5, c.RedriveDeadLetters, c.DiscardDeadLetters)
