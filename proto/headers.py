@@ -76,3 +76,11 @@ def inbox_id(identifier: str, replay_epoch: int) -> str:
     if not replay_epoch or not identifier:
         return identifier
     return hashlib.sha256(f"{identifier}:{replay_epoch}".encode()).hexdigest()[:32]
+
+
+def is_reapplied(replay_epoch: int, visible_time_ms: int, *, is_redriven: bool) -> bool:
+    """Return whether a reset with `reapply` has caused a delivery. Its handler then runs as for a repair.
+
+    An epoch is the time of its reset. A later redrive keeps the epoch, but is how an operator releases a held message.
+    """
+    return replay_epoch > (visible_time_ms if is_redriven else 0)

@@ -453,7 +453,9 @@ class _Readable:
 
 
 class Repeat(NamedTuple):
-    """Describes a redrive or a repair (`tallymq reconcile --repair`), after which a message may be handled again.
+    """Describes a redrive or a repair, after which a message may be handled again.
+
+    A repair is `tallymq reconcile --repair` or `tallymq group reset --reapply`.
 
     Attributes:
         is_redriven: Whether a redrive or a repair has appended the message to its queue again.
@@ -495,6 +497,7 @@ class Message(_Readable):
         is_derived: Whether a handler published it. Another copy with its `outbox_id` may then have another body.
         replay_epoch: Not 0 if an operator has reset the group to apply this message again. `inbox_id` and `outbox_id`
             change with it.
+        original_outbox_id: `outbox_id` as it is without a replay epoch.
         origin: The cluster that a mirror copied it from, with the same `id`; empty if it was published here.
         repeat: Whether the message comes from a redrive or a repair: see `Repeat`.
 
@@ -514,6 +517,7 @@ class Message(_Readable):
     is_derived: bool = False
     repeat: Repeat = NO_REPEAT
     last_attempt: bool = field(default=False, kw_only=True)
+    original_outbox_id: str = field(default="", kw_only=True)
 
     @property
     def inbox_id(self) -> str:

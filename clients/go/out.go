@@ -22,8 +22,8 @@ var (
 	errOutClosed     = errors.New("tallymq: Out.Publish was called after its function had returned, so the message is not sent")
 	errResultTooLate = errors.New("tallymq: Out.SetSagaResult was called after its handler had returned, so the saga gets no result")
 	// The broker recognizes the first two words.
-	errRepairHeld = errors.New("repair held: its messages may take effect twice. `tallymq reconcile --repair " +
-		"--skip-held` applies it without them, and a redrive by its id or this reason with them")
+	errRepairHeld = errors.New("repair held: its messages may take effect twice. A redrive by its id or this " +
+		"reason sends them. After a restore, `tallymq reconcile --repair --skip-held` applies it without them")
 )
 
 // Out collects the messages of one database transaction. They are delivered all or not at all.
@@ -191,7 +191,7 @@ func (o *Out) identify(topic string, record *pb.Record) bool {
 	}
 	kind, headers := [2]string{topic, record.Tag}, record.Headers
 	o.counts[kind]++
-	id := newDerivedID(o.cause.group, o.cause.causeID(), topic, record.Tag, o.counts[kind])
+	id := newDerivedID(o.cause.group, o.cause.causeID, topic, record.Tag, o.counts[kind])
 	addHeader(record, derivedHeader, derivedValue(id, topic, record))
 	if o.cause.repairMs != 0 {
 		addHeader(record, repairHeader, strconv.FormatInt(o.cause.repairMs, 10))

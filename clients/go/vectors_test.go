@@ -127,7 +127,7 @@ func TestClientVectors(t *testing.T) {
 		equal(t, inboxID(v.ID, v.ReplayEpoch), v.InboxID)
 	}
 	for _, v := range vectors.Messages {
-		out := &Out{cause: &Delivery{group: v.Group, inboxID: v.Cause}}
+		out := &Out{cause: &Delivery{group: v.Group, causeID: v.Cause}}
 		var record *pb.Record
 		for range v.Number {
 			record = &pb.Record{Key: []byte(v.Key), Tag: v.Tag, Body: unhex(v.Body), BornTimeMs: v.BornTimeMs}

@@ -12,7 +12,7 @@ import xxhash
 from tallymq._base.compression import plain_body
 from tallymq._base.records import message_id, readable
 from tallymq.proto import messaging_pb2
-from tallymq.proto.headers import derived_id, first_copy_time_ms, inbox_id, outbox_id
+from tallymq.proto.headers import derived_id, first_copy_time_ms, inbox_id, is_reapplied, outbox_id
 from tallymq.types import NO_REPEAT, Message, Repeat, utc_time
 
 if TYPE_CHECKING:
@@ -27,6 +27,7 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
     facts: Any = readable(record)
     has_internal = len(facts["headers"]) < len(record.headers)
     derived = derived_id(delivery.topic, record) if has_internal else ""
+    sent_id = (derived or outbox_id(delivery.topic, record)) if has_internal else ""
     return Message(
         id=message_id(delivery.instance, delivery.sequence, position),
         topic=delivery.topic,
@@ -37,11 +38,12 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         visible_time=utc_time(delivery.visible_time_ms) if delivery.visible_time_ms else datetime.now(UTC),
         attempt_token=delivery.lease if delivery.ordered_by_key else 0,
         key_hash=xxhash.xxh64_intdigest(record.key, 0) if record.key else 0,
-        outbox_id=inbox_id(derived or outbox_id(delivery.topic, record), delivery.replay_epoch) if has_internal else "",
+        outbox_id=inbox_id(sent_id, delivery.replay_epoch) if sent_id else "",
+        original_outbox_id=sent_id,
         is_derived=bool(derived),
         replay_epoch=delivery.replay_epoch,
         origin=delivery.origin,
-        repeat=_repeat_of(delivery, record) if derived or delivery.redriven else NO_REPEAT,
+        repeat=_repeat_of(delivery, record) if derived or delivery.redriven or delivery.replay_epoch else NO_REPEAT,
         **facts,
     )
 
@@ -51,13 +53,10 @@ def _repeat_of(delivery: messaging_pb2.Delivery, record: messaging_pb2.Record) -
 
     A redrive overrides the record's repair header. That is how an operator releases a held message.
     """
-    if delivery.replay_epoch > delivery.visible_time_ms:
-        # The message is replayed after the repair, so what its handler sends is new.
-        return Repeat(delivery.redriven)
-    if delivery.redriven:
-        return Repeat(True, delivery.repair_time_ms, delivery.skip_held)
-    found = first_copy_time_ms(delivery.topic, record)
-    return Repeat(repair_ms=found) if found else NO_REPEAT
+    repair_ms = delivery.repair_time_ms if delivery.redriven else first_copy_time_ms(delivery.topic, record)
+    if is_reapplied(delivery.replay_epoch, delivery.visible_time_ms, is_redriven=delivery.redriven):
+        return Repeat(delivery.redriven, repair_ms or delivery.visible_time_ms)
+    return Repeat(delivery.redriven, repair_ms, delivery.skip_held)
 
 
 @dataclass(slots=True, eq=False)

@@ -5,11 +5,11 @@ recognizes them as duplicates.
 
 A derived id is a hash of the consumer group, the incoming message's id, the topic and tag, and the position among the
 call's messages of that topic and tag. The key and the body are left out, because they may differ between runs: they may
-hold a timestamp or the number of a new row.
+hold a timestamp or the number of a new row. So is the replay epoch, which concerns only the group's own inbox.
 
-A repair (`tallymq reconcile --repair`) runs handlers again on purpose, so it must not send a message that no inbox
-would recognize. In that case the incoming message is *held*: nothing commits, and it becomes a dead letter. With
-`--skip-held`, the handler commits and the outgoing message is left out.
+A repair (`reconcile --repair` or `group reset --reapply`) runs handlers again on purpose, so it must not send a message
+that no inbox would recognize. In that case the incoming message is *held*: nothing commits, and it becomes a dead
+letter. With `reconcile --skip-held`, the handler commits and the outgoing message is left out.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ SPARE_HEADERS, SPARE_BYTES = 1, 128
 and matters more than the id.
 """
 HELD_REASON = (
-    f"{REPAIR_HELD}: its messages, tasks or sagas may take effect twice. `tallymq reconcile --repair --skip-held` "
-    "applies it without them, and a redrive by its id or this reason with them"
+    f"{REPAIR_HELD}: its messages, tasks or sagas may take effect twice. A redrive by its id or this reason sends "
+    "them. After a restore, `tallymq reconcile --repair --skip-held` applies it without them"
 )
 
 _has_inbox = ContextVar("tallymq receiver has an inbox", default=True)

@@ -342,7 +342,7 @@ class Inbox:
     def _set_cause(self, messages: Sequence[Message], number: int) -> None:
         message = messages[number]
         if not self._takes_lists:
-            self._cause.set(self._group, message.outbox_id or message.inbox_id, repeat=message.repeat)
+            self._cause.set(self._group, message.original_outbox_id or message.id, repeat=message.repeat)
         elif len(messages) == 1:
             # The messages of a batch handler get no derived ids, because another run may group the incoming messages
             # differently.

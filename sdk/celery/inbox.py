@@ -236,11 +236,13 @@ class _Claim:
         self._group = group
         self._place = place
         request = task.request
-        self._key = self._key_of(request.id)
+        self._key = self._key_of(request.id, place.replay_epoch)
         if place.derived_id:
             request.headers = {**(request.headers or {}), _ORIGIN: f"{request.id} {place.derived_id}"}
         task_id, _, origin = str((request.headers or {}).get(_ORIGIN, "")).rpartition(" ")
-        self._origin = self._key_of(origin) if task_id == request.id else ""
+        has_origin = task_id == request.id
+        self._origin = self._key_of(origin, place.replay_epoch) if has_origin else ""
+        self._cause_id = self._key_of(origin if has_origin else request.id, replay_epoch=0)
         self._rows = InboxClaim(group)
         self._horizon = Horizon(group, place.topic)
         self._may_restart = True
@@ -248,10 +250,9 @@ class _Claim:
         self._repeat, self._repaired_id = self._read_repeat()
         self.cause = Cause()
 
-    def _key_of(self, name: str) -> str:
+    def _key_of(self, name: str, replay_epoch: int) -> str:
         task = self._task
-        place = self._place
-        identity = f"{task.name} {name} {task.request.get('replaced_task_nesting', 0)} {place.replay_epoch}"
+        identity = f"{task.name} {name} {task.request.get('replaced_task_nesting', 0)} {replay_epoch}"
         return hashlib.sha256(identity.encode()).hexdigest()[:32]
 
     def _read_repeat(self) -> tuple[Repeat, str]:
@@ -281,7 +282,7 @@ class _Claim:
         """Return the outcome of the call, or of the earlier one that has committed."""
         adapter = adapter_of(db)
         task = self._task
-        self.cause.set(self._group, self._origin or self._key, repeat=self._repeat)
+        self.cause.set(self._group, self._cause_id, repeat=self._repeat)
         is_new_message = self._insert(db, self._place.inbox_id)
         is_new_task = self._insert(db, self._key)
         if not is_new_message:

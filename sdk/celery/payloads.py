@@ -65,7 +65,7 @@ class Place(NamedTuple):
         """Return a message's place."""
         position = (message.topic, message.queue, message.offset)
         times = (message.replay_epoch, message.visible_time.timestamp())
-        derived_id = message.outbox_id if message.is_derived else ""
+        derived_id = message.original_outbox_id if message.is_derived else ""
         return cls(message.id, message.inbox_id, *position, *times, derived_id, message.repeat[:])
 
     @property

@@ -292,7 +292,7 @@ def a_stale_delivery_is_not_applied(rig: Rig) -> None:
 
 
 @scenario("repairs")
-def a_repair_after_a_restore_does_not_pay_the_next_service_twice(rig: Rig) -> None:
+def a_repair_or_a_replay_does_not_pay_the_next_service_twice(rig: Rig) -> None:
     broker = rig.broker
 
     def pay_twice(handler: Transaction) -> None:
@@ -302,6 +302,10 @@ def a_repair_after_a_restore_does_not_pay_the_next_service_twice(rig: Rig) -> No
     broker.send("order")
     rig.drain(pay_twice)
     rig.published()
+    broker.admin.reset_group(broker.group, broker.incoming, to="earliest", reapply=True)
+    rig.drain(pay_twice)
+    rig.expect_handled("order", "order")
+    rig.published()
     for table in ("effect", "tallymq_inbox", "tallymq_turn"):
         rig.database.run(f"DELETE FROM {table}")
     broker.admin.reconcile(broker.group, broker.incoming, inbox=rig.database.url, repair=True)
@@ -310,14 +314,14 @@ def a_repair_after_a_restore_does_not_pay_the_next_service_twice(rig: Rig) -> No
     rig.published()
     rig.stop()
 
-    # The client now plays the next service, which gets two copies of each of the two payments.
+    # The client now plays the next service, which gets three copies of each of the two payments.
     rig.database.run("DELETE FROM effect")
     broker.admin.create_group(broker.group, topic=broker.outgoing)
     rig.start(topic=broker.outgoing)
     rig.drain(topic=broker.outgoing)
     expect("the payments", len(rig.database.effects()), 2)
     has_time = [bool(message.first_copy_time_ms) for message in broker.stored(broker.outgoing)]
-    expect("which copies have a repair time", has_time, [False, False, True, True])
+    expect("which copies have a repair time", has_time, [False] * 2 + [True] * 4)
 
 
 @scenario("repairs")

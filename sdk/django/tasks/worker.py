@@ -104,7 +104,7 @@ class Runner:
         try:
             with running(record) as attempt:
                 # A handler that runs again enqueues the same task under a new id.
-                origin = message.outbox_id if message.is_derived else record.id
+                origin = message.original_outbox_id if message.is_derived else record.id
                 record = self._run(attempt, Cause(self._backend.group, origin, repeat=message.repeat))
         except BaseException as error:
             if attempt.is_interrupted or isinstance(error, NotReady):

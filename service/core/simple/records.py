@@ -16,7 +16,15 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import Delivered, EncodedBatch
 from tallymq.proto.broker_logic.validation import RECORDS_MAX, check_items, check_name
 from tallymq.proto.derived_ids import REPEATED, cause_text, derivation_of, derived_hash
-from tallymq.proto.headers import DERIVED_HEADER, RESERVED_HEADERS, derived_id, first_copy_time_ms, inbox_id, outbox_id
+from tallymq.proto.headers import (
+    DERIVED_HEADER,
+    RESERVED_HEADERS,
+    derived_id,
+    first_copy_time_ms,
+    inbox_id,
+    is_reapplied,
+    outbox_id,
+)
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.simple.model import MESSAGES_MAX, Extras, Message, Received, StoredMessage
 from tallymq.service.core.simple.tokens import Tokens
@@ -175,11 +183,11 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
         # A redrive overrides the header: that is how an operator releases a message.
         first_copy_ms = first_copy_time_ms(topic, record) if may_have_reserved and delivered.redrive is None else 0
         own_id = inbox_id(identifier, epoch) if epoch else identifier
-        second_id = inbox_id(outbox_id(topic, record), epoch) if may_have_reserved else ""
+        sent_id = outbox_id(topic, record) if may_have_reserved else ""
+        second_id = inbox_id(sent_id, epoch) if sent_id else ""
         repair_ms = first_copy_ms if delivered.redrive is None else delivered.redrive.repair_ms
-        if epoch > delivered.visible_time_ms:
-            # An epoch is the time of a reset. This replay came after the repair, so what its handler sends is new.
-            repair_ms = 0
+        if epoch and is_reapplied(epoch, delivered.visible_time_ms, is_redriven=delivered.redrive is not None):
+            repair_ms = repair_ms or delivered.visible_time_ms
         yield Received(
             **asdict(stored),
             receipt=tokens.receipt(group, topic, delivered.queue, delivered.lease, offset) if group else "",
@@ -198,7 +206,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             first_copy_time_ms=min(first_copy_ms, delivered.visible_time_ms),
             suspect=delivered.suspect,
             last_attempt=delivered.last_attempt,
-            cause=cause_text(group, second_id or own_id, repair_ms) if group else "",
+            cause=cause_text(group, sent_id or identifier, repair_ms) if group else "",
             derived_hash=_derived_hash(topic, record) if second_id else "",
         )
 

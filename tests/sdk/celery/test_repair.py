@@ -72,6 +72,22 @@ def test_the_task_that_a_repaired_task_sends_again_does_not_run_twice(shop, repa
     assert (balance(path), repair().lost) == (998, 0)
 
 
+def test_the_task_that_a_reapplied_task_sends_again_does_not_run(shop, shop_client, path):
+    debit = shop.debit()
+
+    @shop.app.task(base=InboxTask, name="order", shared=False)
+    def order():
+        debit.delay()
+
+    order.delay()
+    shop.finish(2)
+    wait_for("the acknowledgements", lambda: not shop_client.admin.describe_group("celery").lag)
+    shop_client.admin.reset_group("celery", "celery.celery", to="earliest", reapply=True)
+    # The first debit is in the same queue, so it is reapplied too. The third message is its copy.
+    shop.finish(3)
+    assert balance(path) == 998
+
+
 @pytest.mark.parametrize("how", ["delay", "retry"])
 def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repair, memory_broker, path, how):
     retries = []

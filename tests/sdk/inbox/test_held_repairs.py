@@ -79,7 +79,7 @@ def test_a_repair_that_failed_for_another_reason_is_still_one_after_a_redrive(ta
     assert (reasons(memory_broker), len(memory_broker.messages("payouts"))) == (["repair held"], 1)
 
 
-def test_a_repaired_message_that_is_reapplied_sends_again(tally, memory_broker, path, repair):
+def test_a_reapplied_message_is_held_whatever_an_earlier_repair_did(tally, memory_broker, path, repair):
     tally.admin.create_topic("orders", queues=1)
     tally.consumer("orders", group="b", concurrency=1, batch=2)(paying(tally, "payouts"))
     tally.start()
@@ -91,7 +91,8 @@ def test_a_repaired_message_that_is_reapplied_sends_again(tally, memory_broker, 
     assert repair(skip_held=True) == 1
     memory_broker.advance(1)
     tally.admin.reset_group("b", "orders", to=since, reapply=True)
-    assert (reasons(memory_broker), balance(path), len(memory_broker.messages("payouts"))) == ([], 1_002, 2)
+    assert reasons(memory_broker) == ["repair held"]
+    assert (balance(path), len(memory_broker.messages("payouts"))) == (1_001, 1)
 
 
 def test_a_held_command_does_not_count_as_declined(tally, memory_broker, path, repair):

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("mode", "group_commit"), [("half", 0), ("outbox", 3)])
 @pytest.mark.parametrize("name", SQLITE_ADAPTERS)
 @pytest.mark.sample(2, rest="long")
-async def test_a_repair_pays_nothing_twice_but_a_reapplied_message_is_new(
+async def test_neither_a_repair_nor_a_reapplied_message_pays_twice(
     request, tmp_path, memory_broker, path, caplog, name, mode, group_commit
 ):
     kit = await adapters.make(name, bank_of(request, tmp_path, name))
@@ -54,7 +54,7 @@ async def test_a_repair_pays_nothing_twice_but_a_reapplied_message_is_new(
             assert caplog.text.count("key or body differs") == 2
             assert payer.admin.reconcile("c", "payouts", inbox=f"sqlite:///{path}").lost == 0
             payer.admin.reset_group("b", "orders", to="earliest", reapply=True)
-            assert await paid(24) == 18
+            assert await paid(24) == 9
     await kit.close()
 
 

@@ -26,7 +26,7 @@ def take(stub, topic, group="shop"):
     return received
 
 
-def test_a_repair_pays_nothing_twice_but_a_reapplied_message_is_new(receiver, topic, stub):
+def test_neither_a_repair_nor_a_reapplied_message_pays_twice(receiver, topic, stub):
     def forward():
         order = take(stub, topic)
         commit(stub, prepare(stub, message("1", receiver.name, derived_from=f"{order.cause}:1")))
@@ -51,7 +51,7 @@ def test_a_repair_pays_nothing_twice_but_a_reapplied_message_is_new(receiver, to
 
     receiver.admin.reset_group("shop", topic, to="earliest", reapply=True)
     _, reapplied = forward()
-    assert (receiver.effects(), reapplied.first_copy_time_ms) == ([1, 1], 0)
+    assert (receiver.effects(), reapplied.first_copy_time_ms) == ([1], order.visible_time_ms)
 
 
 def test_trace_and_reconcile_find_a_message_by_its_search_key(receiver, stub):
