@@ -12,13 +12,13 @@ from tallymq._base.dead_letters import Walk
 from tallymq._shared.cluster.lag import lag_item
 from tallymq._shared.cluster.survey import Survey
 from tallymq._shared.message_search.search import Query, Search
+from tallymq._shared.purges import PurgePlan, TopicPurge
 from tallymq.admin._calls import operation
 from tallymq.admin._nodes import PAGE
 from tallymq.admin._publishing import STORED_ONCE_S, Publisher
 from tallymq.admin._reading import read
 from tallymq.admin.cluster import HistorySample
 from tallymq.admin.operations import Admin
-from tallymq.admin.purges import PurgePlan, TopicPurge
 from tallymq.admin.results import GroupStatus, group_status_of
 from tallymq.admin.traces import TracedMessage
 from tallymq.admin.transactions import Transaction

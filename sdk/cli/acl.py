@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from tallymq._shared.slips import futile_grant
 from tallymq.admin import Grant, User
 from tallymq.admin.access import ROLES
 from tallymq.cli.command import Group, Run, parameters, pass_run
@@ -110,6 +111,9 @@ def grant(run: Run, /, name: str, roles: Sequence[str], permissions: Sequence[st
     grants = grants_of(roles, permissions, options)
     user = run.writer.add_grants(name, grants)
     _print_grants(run, [user])
+    for kind, pattern in resources_of(options):
+        if futile := futile_grant(name, kind, pattern):
+            run.printer.say(f"Warning: {futile}")
     if not user.keys and not name.startswith("jwt:"):
         run.printer.say(f"{name} has no access key, so the grants apply to a client certificate with that name.")
     if "consumer" in roles and all(each.kind == "topic" for each in user.grants):

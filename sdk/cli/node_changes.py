@@ -11,14 +11,14 @@ import click
 from tallymq._shared.cluster.joining import PLACE, data_option
 from tallymq.admin import Admin, NodeChange
 from tallymq.cli.certs import read_ca_key
-from tallymq.cli.command import Run, confirm, dry_run_option, parameters, pass_run, yes_option
+from tallymq.cli.command import Run, dry_run_option, parameters, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.machines import CONFIG_DIR, absolute_path, new_folder
 from tallymq.cli.node import node
 from tallymq.cli.node_folder import NodeFolder, plan_folder, write_token
 from tallymq.cli.operation import SHOW_COLUMNS, come_back, ended_well, follow
-from tallymq.cli.plan import print_plan, say_plan
+from tallymq.cli.plan import confirm_steps, print_plan, say_plan
 from tallymq.cli.printer import item_of
 from tallymq.cli.values import duration_between, length, valid_text
 from tallymq.proto.refusals import Error
@@ -156,7 +156,8 @@ def remove(run: Run, name: str, dry_run: bool, yes: bool, waits: bool) -> None:
     # Learn the other nodes' addresses, since the one that leaves may be the only server.
     run.reader.survey()
     say_plan(run, planned.steps)
-    confirm(f"Remove all replicas from {name}?", yes=yes)
+    question = f"Remove all replicas from {name}?"
+    confirm_steps(question, planned.steps, lambda: run.reader.remove_node(name, dry_run=True).steps, yes=yes)
     begun = run.writer.remove_node(name)
     if run.printer.for_programs:
         run.printer.one({key: item_of(begun)[key] for key in ("operation", "steps")}, ())
@@ -193,7 +194,7 @@ def _admit(
         run.printer.say(f"{newcomer.name} will be at {folder.machine.address()}, which must lead to that node alone.")
     if newcomer.ca_key:
         run.printer.say(f"{newcomer.name} gets the CA's key.")
-    confirm(question, yes=yes)
+    confirm_steps(question, planned.steps, lambda: change(run.reader, True).steps, yes=yes)
     if folder is None:
         data = data_option(run.reader.survey())
         begun = change(run.writer, False)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import math
+import time
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 import click
@@ -12,18 +13,20 @@ import click
 from tallymq._base.formats import show_rate, size_text
 from tallymq._base.records import PRIORITY_MAX
 from tallymq._base.topics import RETENTION_BYTES_MAX
-from tallymq._shared.cluster.uneven_load import FIXED_SENDERS
+from tallymq._shared.topic_changes import Shape, TopicChange
 from tallymq.admin import Queue, Topic
 from tallymq.admin.results import TOPIC_CLASSES, TopicClass
 from tallymq.admin.topics import IGNORED
-from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
+from tallymq.cli.command import Group, Run, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here, required
+from tallymq.cli.plan import confirm_unchanged
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.slips import warn_of_slips
 from tallymq.cli.topic_purge import purge
 from tallymq.cli.values import duration, duration_between, length, rate, show_duration, show_size, size, valid_text
 from tallymq.proto.refusals import Error
+from tallymq.types import utc_time
 
 QUEUES_DEFAULT = 4
 """What the broker gives a topic that is created without --queues."""
@@ -271,28 +274,40 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
         if before[key] != after[key]
     ]
     warn_of_slips(run.printer, f"Topic {name}", fields)
-    if set(new.queue_shards) - set(old.queue_shards):
-        run.printer.say(f"Warning: Some of the new queues are on shards that the topic did not use. {FIXED_SENDERS}")
+    change = TopicChange(_shape(old), _shape(new))
+    for warning in change.warnings():
+        run.printer.say(f"Warning: {warning}")
+    if dry_run or not yes:
+        _say_deletions(run, name, change)
     if dry_run:
-        run.printer.say(f"This would change {', '.join(changes) or 'nothing'}.")
+        run.printer.say(" ".join([f"This would change {', '.join(changes) or 'nothing'}.", *change.final_steps()]))
     else:
-        if warning := _warning(old, new):
-            confirm(f"Change {', '.join(changes)}? {warning}", yes=yes)
+        if final_steps := change.final_steps():
+            question = " ".join([f"Change {', '.join(changes)}?", *final_steps])
+            confirm_unchanged(question, lambda: run.reader.update_topic(name, dry_run=True) == old, yes=yes)
         new = run.writer.update_topic(name, **given)
-    if new.retention_bytes and not old.retention_bytes and new.order is None:
-        run.printer.say(
-            "With more than three nodes, running Python and Go senders keep messages without a key to a few queues, "
-            "which then reach the size limit early. Restart those senders after the change."
-        )
     run.printer.one(topic_item(new), (*_columns(new), *LIMIT_COLUMNS))
 
 
-def _warning(old: Topic, new: Topic) -> str:
-    """Return what cannot be undone about a change, if anything."""
-    warnings = ["Queues cannot be removed again."] if new.queue_count > old.queue_count else []
-    if new.retention < old.retention or (new.retention_bytes or math.inf) < (old.retention_bytes or math.inf):
-        warnings.append("Messages beyond the new limit are deleted, unless a group has yet to finish them.")
-    return " ".join(warnings)
+def _shape(found: Topic) -> Shape:
+    retention_ms = found.retention // timedelta(milliseconds=1)
+    return Shape(retention_ms, found.retention_bytes or 0, found.queue_shards, found.order is not None)
+
+
+def _say_deletions(run: Run, name: str, change: TopicChange) -> None:
+    """Count the messages beyond the new limits, if the topic's shards answer."""
+    try:
+        if change.shortens_retention:
+            before = utc_time(max(int(time.time() * 1_000) - change.new.retention_ms, 1))
+            expired = run.reader.plan_purge(name, before, None, delayed=False).preview
+            run.printer.say(change.expired_text(expired.messages))
+        if change.lowers_size_limit:
+            status = run.reader.describe_topic(name)
+            run.say_missing(status.missing_shards)
+            queues = [(each.next_offset - each.first_offset, each.size_bytes) for each in status.queues]
+            run.printer.say(change.excess_text(queues))
+    except Failure as failure:
+        run.printer.say(f"The messages beyond the new limit cannot be counted: {failure.message}")
 
 
 @topic.command("list", examples=("tallymq topic list", "tallymq topic list -o json"))

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
+from tallymq._shared.purges import PurgePlan, remarks_on
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.admin import TopicPurge
-from tallymq.admin.purges import PurgePlan
 from tallymq.cli.command import Command, Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone, required
@@ -76,15 +76,7 @@ def _print(printer: Printer, done: TopicPurge, *, dry_run: bool) -> None:
         return
     if losses:
         printer.table(losses, LOSS_COLUMNS)
-    if done.has_hidden_groups:
-        printer.say("Other groups may lose messages too: you may not describe them, or there are too many.")
     kind = "delayed messages" if done.delayed else "messages"
     printer.heading(f"{'Would purge' if dry_run else 'Purged'} {done.messages:,} {kind} of {done.topic}.")
-    if done.kept_in_doubt:
-        held = f", with {done.kept_held:,} messages that wait behind them" if done.kept_held else ""
-        printer.say(f"{done.kept_in_doubt:,} transactions in doubt stay{held}.")
-    if done.kept_delayed:
-        advice = "" if done.delayed else " To purge those, use --delayed."
-        printer.say(f"{done.kept_delayed:,} delayed messages stay.{advice}")
-    if done.kept_undated:
-        printer.say(f"{done.kept_undated:,} of them have no reliable time. A purge without times removes those.")
+    for remark in remarks_on(done, "--delayed"):
+        printer.say(remark)

@@ -70,22 +70,24 @@ def shard(number: int, synced_index: int, *, votes: bool) -> admin.ShardReport:
     return made
 
 
-def be_a_cluster(server: Canned, *, admits: bool = True) -> None:
-    """Make the server act as the single node node-1, which can sign certificates."""
+def be_a_cluster(server: Canned, *, admits: bool = True, plans: int = 1) -> None:
+    """Make the server act as the single node node-1, which can sign certificates. It expects `plans` dry runs."""
     status = admin.NodeStatus(node="node-1", client_address=server.address, connected=True)
     report = admin.NodeReport(version="1", admits=admits, log_bytes=200 << 20)
     server.will("GetNode", admin.GetNodeReply(cluster="tally", node=status, report=report))
     server.will("ListNodes", admin.ListNodesReply(cluster="tally", node="node-1", nodes=[status]))
     shards = [shard(0, 1_000, votes=True), shard(1, 500, votes=False)]
     server.will("ListShards", admin.ListShardsReply(cluster="tally", node="node-1", shards=shards))
-    server.will("AddNode", admin.AddNodeReply(steps=STEPS), admin.AddNodeReply(
+    server.will("AddNode", *[admin.AddNodeReply(steps=STEPS)] * plans, admin.AddNodeReply(
         steps=STEPS, operation=operation(), token=TOKEN,
     ))  # fmt: skip
-    server.will("ReplaceNode", admin.ReplaceNodeReply(steps=STEPS), admin.ReplaceNodeReply(
+    server.will("ReplaceNode", *[admin.ReplaceNodeReply(steps=STEPS)] * plans, admin.ReplaceNodeReply(
         steps=STEPS, operation=operation(), token=TOKEN,
     ))  # fmt: skip
     begun = operation(waits=False)
-    server.will("RemoveNode", admin.RemoveNodeReply(steps=STEPS), admin.RemoveNodeReply(steps=STEPS, operation=begun))
+    server.will(
+        "RemoveNode", *[admin.RemoveNodeReply(steps=STEPS)] * plans, admin.RemoveNodeReply(steps=STEPS, operation=begun)
+    )
     server.will(
         "TransferShard",
         admin.TransferShardReply(steps=STEPS[1:], leader="node-1"),
@@ -251,9 +253,20 @@ def test_a_terminal_user_sees_the_plan_and_may_decline(
     assert plan.startswith(("1. ", "Nothing to do."))
     assert "It certainly did not happen." in answered
     assert [request.dry_run for request in server.asked[call]] == [True]
-    be_a_cluster(server)
+    be_a_cluster(server, plans=2)
     assert tallymq(*CHANGES[call]).code == 0
-    assert [request.dry_run for request in server.asked[call]] == [True, True, False]
+    checks = [True] if call.endswith("Node") else []
+    assert [request.dry_run for request in server.asked[call]] == [True, True, *checks, False]
+
+
+def test_a_removal_is_refused_if_its_plan_has_gained_a_warning(tallymq, server, monkeypatch):
+    warned = admin.RemoveNodeReply(steps=STEPS)
+    warned.steps[-1].text += " Warning: two nodes tolerate no loss."
+    server.will("RemoveNode", admin.RemoveNodeReply(steps=STEPS), warned)
+    monkeypatch.setattr("sys.stdin", Terminal("y\n"))
+    refused = tallymq("node", "remove", "node-4")
+    assert (refused.code, "what the plan showed has changed" in refused.err) == (1, True)
+    assert all(request.dry_run for request in server.asked["RemoveNode"])
 
 
 @pytest.mark.parametrize("name", ["WOULD_LOSE_QUORUM", "LAST_COPY", "OPERATION_IN_PROGRESS", "TOO_MANY_NODES"])

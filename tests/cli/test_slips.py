@@ -5,8 +5,10 @@ from dataclasses import replace
 
 import pytest
 
+from tallymq._shared.slips import futile_grant, slips_of
 from tallymq.admin import Quotas
-from tallymq.cli.slips import slips_of
+from tallymq.service.core.access.policy import Action, Policy, Resource
+from tallymq.txn.model.access import Grant, UserState
 
 UNUSED = Quotas(messages_per_second=0, bytes_per_second=0, stored_bytes=0, topics=0, connections=0, in_doubt=0)
 
@@ -40,6 +42,16 @@ def test_a_quota_below_the_usage_is_a_slip(quota, highest_usage):
     assert slips_of("Tenant t", {quota: 0}, above) == []
 
 
+def test_a_grant_is_futile_exactly_if_the_policy_ignores_it():
+    probes = ("acme", "acme/x", "acme/xy", "acmes/x", "other", "other/x", "x")
+    for principal in ("ann", "acme/ann", "jwt:acme/ann", "jwt:https://issuer/ann"):
+        for kind, patterns in (("topic", (*probes, "*", "ac*", "acme/*", "acme/x*", "o*")), ("tenant", ("acme", "x"))):
+            for pattern in patterns:
+                policy = Policy(users={principal: UserState(grants=(Grant("describe", kind, pattern),))})
+                works = any(policy.allows(principal, Action.DESCRIBE, Resource(kind, each)) for each in probes)
+                assert bool(futile_grant(principal, kind, pattern)) != works, (principal, kind, pattern)
+
+
 def test_the_commands_warn_and_still_succeed(node):
     for topic in ("acme/a", "acme/b"):
         assert node("topic", "create", topic).code == 0
@@ -53,6 +65,7 @@ def test_the_commands_warn_and_still_succeed(node):
         ("tenant create acme --max-topics 1", "Tenant acme: max-topics is 1, below the 2 in use"),
         ("tenant update acme --max-stored 50", "Tenant acme: max-stored is 50 bytes"),
         ("user quota acme/u --max-topics 1", "User acme/u: max-topics is 1, below the 2 in use"),
+        ("acl grant acme/u --permission publish --topic t", "acme/u belongs to the tenant acme"),
         ("user defaults --max-byte-rate 10", "Each new user: max-byte-rate is 10 bytes"),
     ):
         done = node(*shlex.split(command))

@@ -5,7 +5,7 @@ import pytest
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
 from tests.cli.canned import Canned, Refuse
-from tests.support.cli.outcome import Tallymq
+from tests.support.cli.outcome import Tallymq, Terminal
 
 TOPIC_JSON = {
     "name": "transfers",
@@ -222,6 +222,19 @@ def test_update_asks_before_it_adds_queues(tallymq: Tallymq, server: Canned) -> 
     assert (tallymq(*words).code, tallymq("topic", "update", "transfers").code) == (2, 2)
     assert tallymq(*words, "--yes", "-o", "json").data["queue_count"] == 4
     assert [each.dry_run for each in server.asked["UpdateTopic"]] == [True] * 6 + [False]
+
+
+def test_update_counts_what_it_deletes_and_refuses_if_the_topic_has_changed_meanwhile(tallymq, server, monkeypatch):
+    day_ms = 86_400_000
+    topics = [admin.Topic(settings=admin.TopicSettings(retention_ms=days * day_ms)) for days in (7, 1, 365)]
+    server.will("UpdateTopic", *[admin.UpdateTopicReply(topic=each) for each in topics])
+    server.will("GetTopic", admin.GetTopicReply(topic=replies.topic()))
+    server.will("PurgeTopic", admin.PurgeTopicReply(messages=15))
+    monkeypatch.setattr("sys.stdin", Terminal("y\n"))
+    refused = tallymq("topic", "update", "transfers", "--retention", "1d")
+    assert "The topic has 30 messages older than 1d." in refused.err
+    assert (refused.code, "what the plan showed has changed" in refused.err) == (1, True)
+    assert all(each.dry_run for each in [*server.asked["UpdateTopic"], *server.asked["PurgeTopic"]])
 
 
 @pytest.mark.parametrize(("queue_shards", "is_warned"), [([1, 2, 3], True), ([1, 2, 1], False)])

@@ -1,12 +1,22 @@
 """The tests of one file share three nodes and a browser. Mark the file `long` and `needs_chromium`."""
 
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
 from tests.console.api import Api
 from tests.console.browser import Console, address_of
+from tests.console.tab import Tab
+from tests.service.fronts.http.client import http_node
 from tests.support.nodes import Cluster
+
+
+@pytest.fixture
+async def tab(tmp_path) -> AsyncIterator[Tab]:
+    """A client without a browser, on a node of its own in this process, which has the topic `orders`."""
+    async with http_node(tmp_path) as http:
+        await http.ok("PUT /v1/topics/orders", json={"queue_count": 3})
+        yield Tab(http)
 
 
 @pytest.fixture(scope="module")

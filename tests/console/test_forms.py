@@ -3,19 +3,8 @@
 import asyncio
 import re
 
-import pytest
-
-from tallymq.service.fronts.http.console import FORM_BYTES_MAX
+from tallymq.service.fronts.http.console import FORM_BYTES_MAX, actions
 from tallymq.service.fronts.http.console.visit import url
-from tests.console.tab import Tab
-from tests.service.fronts.http.client import http_node
-
-
-@pytest.fixture
-async def tab(tmp_path):
-    async with http_node(tmp_path) as http:
-        await http.ok("PUT /v1/topics/orders", json={"queue_count": 3})
-        yield Tab(http)
 
 
 def key_in(reply):
@@ -28,6 +17,17 @@ async def test_a_form_that_is_sent_again_shows_the_same_secret_and_makes_no_othe
     assert key_in(first) == key_in(second) == key_in(await form.submit(name="ann"))
     assert len((await tab.http.ok("GET /v1/users/ann"))["user"]["keys"]) == 1
     assert key_in(await form.submit(name="bob")) != key_in(first)
+
+
+async def test_a_form_whose_result_is_forgotten_makes_no_second_key(tab, monkeypatch):
+    monkeypatch.setattr(actions, "REPEAT_S", 0)
+    await (await tab.form(url("user/create"))).submit(name="ann")
+    [first] = (await tab.http.ok("GET /v1/users/ann"))["user"]["keys"]
+    form = await tab.form(url("user/add-key", name="ann"))
+    key_in(await form.submit())
+    await (await tab.form(url("user/delete-key", name="ann", key=first["key_id"]))).submit()
+    assert "what this form showed has changed" in (await form.submit()).text
+    assert len((await tab.http.ok("GET /v1/users/ann"))["user"]["keys"]) == 1
 
 
 async def test_an_action_and_its_cancel_lead_back_to_the_page_that_opened_it(tab):

@@ -1,5 +1,8 @@
 """Every page and action of the console, in Chromium against three nodes."""
 
+import re
+from contextlib import closing
+
 import pytest
 from playwright.sync_api import expect
 
@@ -268,6 +271,52 @@ def test_overtaken_dead_letters_of_an_ordered_topic_stay_unless_they_are_include
     console.shows("Redrove 1 dead letter.")
 
 
+def test_a_plan_holds_against_a_second_tab_and_a_purge_takes_only_what_it_has_counted(console, api):
+    api.call("PUT /topics/logs", queue_count=2)
+    api.call("PATCH /groups/indexer", create=True, topic="logs")
+    console.open("/console/topic?name=logs")
+    console.click("Settings")
+    console.fill(retention="30d")
+    console.click("Show the plan")
+    console.shows("Retention changes from 7d to 30d")
+    other = console.other_tab()
+    other.open("/console/topic/settings?name=logs")
+    other.fill(retention="365d")
+    other.click("Show the plan")
+    other.click("Apply")
+    console.click("Apply")
+    console.fails(400, "what this form showed has changed")
+    console.shows("Retention changes from 365d to 30d", "deleted for good")
+    console.click("Cancel")
+    console.shows("365d")
+
+    api.send("logs", *[{"body": "old"}] * 3)
+    api.receive("logs", "indexer", 3)
+    console.click("Purge")
+    console.click("Show the plan")
+    console.shows("3 messages of logs will be deleted for good", "Group indexer loses 3 unfinished messages")
+    console.check("topic-purge")
+    api.send("logs", {"body": "new"})
+    console.fill(confirm="logs")
+    console.click("Purge topic")
+    console.shows("Purged 3 messages")
+    assert api.receive("logs", "indexer", 1)[0]["body"] == "new"
+
+
+def test_a_double_click_without_the_script_and_a_reload_make_one_key(browser, cluster, api):
+    console = Console(browser, address_of(cluster.nodes[1]), java_script_enabled=False)
+    with closing(console.context):
+        console.open("/console/user/create")
+        console.fill(name="hasty")
+        # The second click aborts the first navigation, which `double_click` would wait for.
+        console.control("Create user").dblclick(delay=30)
+        key = console.main.locator("#key").inner_text()
+        console.page.reload()
+        expect(console.main.locator("#key")).to_have_text(key)
+    assert [each["key_id"] for each in api.call("GET /users/hasty")["user"]["keys"]] == [key.partition(":")[0]]
+    api.call("DELETE /users/hasty")
+
+
 def test_dead_letters_are_read_redriven_and_deleted(console, api):
     api.call("PUT /topics/emails", queue_count=2)
     api.call("PUT /groups/sender")
@@ -294,8 +343,12 @@ def test_dead_letters_are_read_redriven_and_deleted(console, api):
     console.click("Cancel")
     console.fill(reason="Timeout")
     console.click("Filter")
+    console.click("Delete")
+    console.click("Cancel")
+    console.click("Redrive")
+    console.click("Redrive")
     console.click("Redrive matching")
-    console.shows("3 dead letters")
+    console.shows("2 dead letters")
     console.click("Redrive")
     assert len(api.receive("emails", "sender", 3)) == 3
     console.click("Show all")
@@ -316,6 +369,7 @@ def test_a_tenant_gets_quotas(console, api):
     api.call("PUT /topics/shop%2Fcarts", queue_count=1)
     console.click("Change quotas")
     console.fill(messages_per_second="2,000")
+    console.click("Show the plan")
     console.click("Apply")
     console.shows("of 2,000")
     assert api.call("GET /tenants/shop")["tenant"]["quotas"]["stored_bytes"] == 1500 << 20
@@ -335,6 +389,7 @@ def test_a_new_tenant_starts_from_the_default_quotas(console, api):
     console.click("Default quotas")
     console.fill(topics="7")
     console.check("tenant-defaults")
+    console.click("Show the plan")
     console.click("Apply")
     console.shows("The default quotas are stored")
     console.click("Create a tenant")
@@ -387,7 +442,7 @@ def test_the_cluster_is_shown_and_changed(console, cluster, api):
     console.click("Add a node")
     console.fill(name="node-4", zone=MARKUP[:23])
     console.click("Show the plan")
-    console.click("Create the join token")
+    console.double_click("Create the join token")
     console.shows("tallymqd --join 127.0.0.1:", "is not shown again")
     console.check("join")
     console.click("Follow the operation")
@@ -465,6 +520,7 @@ def create_user(console):
     console.click("Grant")
     console.click("Change quotas")
     console.fill(connections="5")
+    console.click("Show the plan")
     console.click("Apply")
     console.shows("pay*", "of 5")
     console.click("Suspend")
@@ -538,6 +594,11 @@ def test_a_node_that_is_down_is_marked_and_removed(console, cluster):
     console.open("/console/cluster")
     console.shows("2 of 3", "Start it, or replace it", "4 of 4")
     console.check("cluster-down")
+    console.open("/console/shard/transfer?shard=1")
+    expect(console.main.locator("option")).to_have_text([re.compile("node-[12]")])
+    console.click("Cancel")
     console.click("Remove", console.row("node-3"))
+    warning = console.main.locator(".notice.warn", has_text="two nodes tolerate no loss")
+    expect(warning.locator("code")).to_have_text("tallymq node replace")
     console.click("Remove node")
     expect(console.row("Remove node-3")).to_contain_text("done")

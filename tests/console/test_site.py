@@ -19,14 +19,6 @@ from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.types import Inherited
 from tallymq.txn.queries import lookup, transactions
 from tests.console.tab import FORM, Tab, bury, send
-from tests.service.fronts.http.client import http_node
-
-
-@pytest.fixture
-async def tab(tmp_path):
-    async with http_node(tmp_path) as http:
-        await http.ok("PUT /v1/topics/orders", json={"queue_count": 3})
-        yield Tab(http)
 
 
 def search_briefly(monkeypatch):
@@ -192,7 +184,7 @@ def test_bodies_are_shown_as_text_or_hexadecimal_and_are_cut():
 
 async def test_default_quotas_an_expiring_key_and_a_suspension_are_set_and_shown(tab):
     for kind in ("user", "tenant"):
-        await tab.post(url(f"{kind}/defaults"), connections="77")
+        await (await (await tab.form(url(f"{kind}/defaults"))).submit(connections="77")).submit()
         assert (await tab.http.ok(f"GET /v1/default-quotas/{kind}"))["quotas"]["connections"] == 77
     assert 'value="77"' in await tab.text(url("tenant/create"))
     await tab.post(url("user/create"), name="ann", expires_after="30d")

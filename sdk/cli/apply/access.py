@@ -10,13 +10,13 @@ from datetime import UTC, datetime
 from difflib import get_close_matches
 from functools import partial
 
+from tallymq._shared.slips import futile_grant, slips_of
 from tallymq.admin import Account, AuthStatus, Grant, User
 from tallymq.cli.apply.files import KEYS_MAX, TENANT_OPTIONS, USER_OPTIONS, Settings
 from tallymq.cli.apply.plan import Change, Phase, Plan, Step, changes_of, differing
 from tallymq.cli.command import Run
 from tallymq.cli.failure import Failure
 from tallymq.cli.progress import tracking
-from tallymq.cli.slips import slips_of
 from tallymq.cli.values import length
 from tallymq.proto.refusals import Error
 
@@ -122,7 +122,9 @@ def _grant_text(grant: Grant) -> str:
 
 def _plan_grants(run: Run, plan: Plan, user: User, wanted: Collection[Grant]) -> None:
     for kind, pattern in sorted({(grant.kind, grant.pattern) for grant in wanted}):
-        if kind in _DECLARED_KINDS:
+        if futile := futile_grant(user.name, kind, pattern):
+            plan.warnings.append(futile)
+        elif kind in _DECLARED_KINDS:
             plan.warn_if_unknown(f"A grant of {user.name}", _DECLARED_KINDS[kind], pattern)
         elif kind == "producer_group":
             _warn_of_producer_group(plan, user.name, pattern)

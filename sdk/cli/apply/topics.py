@@ -7,6 +7,7 @@ from functools import partial
 from graphlib import CycleError, TopologicalSorter
 
 from tallymq._base.topics import topic_request
+from tallymq._shared.slips import slips_of
 from tallymq.admin import Topic
 from tallymq.cli.apply.files import TOPIC_OPTIONS, Settings
 from tallymq.cli.apply.leftovers import leftovers_of_topic
@@ -14,7 +15,6 @@ from tallymq.cli.apply.plan import Phase, Plan, Step, changes_of, differing
 from tallymq.cli.command import Run
 from tallymq.cli.printer import item_of, renamed
 from tallymq.cli.progress import tracking
-from tallymq.cli.slips import slips_of
 from tallymq.cli.values import length
 from tallymq.exceptions import TallyError
 

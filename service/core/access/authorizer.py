@@ -11,7 +11,17 @@ import structlog
 from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX, topic_of_reserved
 from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access.policy import CLUSTER, PERMISSIONS, UNRESOLVED, Action, Kind, Policy, Resource
+from tallymq.service.core.access.policy import (
+    CLUSTER,
+    PERMISSIONS,
+    UNRESOLVED,
+    Action,
+    Kind,
+    Policy,
+    Resource,
+    is_outside_tenant,
+    tenant_of,
+)
 from tallymq.service.core.access.revocation import OpenCalls
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.signals import Signal
@@ -265,7 +275,12 @@ class Authorizer:
             return None
         if action is Action.DECIDE and (topic := topic_of_reserved(resource.name)):
             action, resource = Action.PUBLISH, Resource("topic", topic)
-        return Refused(Error.PERMISSION_DENIED, f"{principal.name} lacks {PERMISSIONS[action][0]} on {_text(resource)}")
+        detail = f"{principal.name} lacks {PERMISSIONS[action][0]} on {_text(resource)}"
+        if is_outside_tenant(principal.name, resource):
+            tenant = tenant_of(principal.name)
+            hint = f"No grant can allow it: a principal of {tenant} uses only names that begin with {tenant}/."
+            return Refused(Error.PERMISSION_DENIED, detail, hint=hint)
+        return Refused(Error.PERMISSION_DENIED, detail)
 
     def _denial_of_other_host(self, principal: Principal, action: Action, resource: Resource) -> Refused | None:
         """While the mode is off: hold a caller to its grants, so that a forgotten `auth enable` opens nothing."""

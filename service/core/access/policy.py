@@ -93,6 +93,12 @@ def covers(grant: Grant, resource: Resource) -> bool:
     return name in (UNRESOLVED, grant.pattern) or (is_prefix and name.startswith(grant.pattern[:-1]))
 
 
+def is_outside_tenant(name: str, resource: Resource) -> bool:
+    """Return whether a resource lies outside a principal's tenant, where no grant takes that principal."""
+    tenant = tenant_of(name)
+    return bool(tenant) and not covers(Grant("", "tenant", tenant), resource)
+
+
 class Policy:
     """The mode, users and grants at one revision. The default is that of a new cluster."""
 
@@ -163,8 +169,7 @@ class Policy:
     def _decide(self, name: str, action: Action, resource: Resource) -> bool:
         if action is Action.DISCOVER:
             return bool(name)
-        if (tenant := tenant_of(name)) and not covers(Grant("", "tenant", tenant), resource):
-            # No grant takes a tenant's principal outside its tenant.
+        if is_outside_tenant(name, resource):
             return False
         if resource.kind == "producer_group":
             resource = Resource(resource.kind, resource.name.removesuffix(REMOTING_SUFFIX))

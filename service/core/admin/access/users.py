@@ -309,7 +309,10 @@ def _check_grant(grant: Grant) -> None:
         raise _invalid(f"A grant's kind must be one of {', '.join(_PERMISSIONS_OF)}.")
     if grant.permission not in permissions:
         raise _invalid(f"The permission on a {grant.kind} must be one of {', '.join(permissions)}.")
-    check_text(grant.pattern, 0, 0 if grant.kind == "cluster" else NAME_BYTES_MAX, "pattern")
+    if grant.kind == "cluster" and grant.pattern:
+        hint = "Leave the name empty to cover the whole cluster, or choose the kind of thing that it names."
+        raise Refused(Error.TEXT_TOO_LONG, message="A grant on the cluster takes no name.", hint=hint)
+    check_text(grant.pattern, 0, NAME_BYTES_MAX, "pattern")
     if grant.kind == "tenant":
         check_name(f"{grant.pattern}/x", "tenant")
     elif grant.kind == MQTT_TOPIC:

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Callable, Coroutine
+import time
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+from tallymq._base.formats import counted
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.http.console.visit import Action, Done, Prompt, Result, Visit
 
+WALK_S = 20.0
+"""How long one request retries, redrives, deletes or purges. The user repeats it for the rest."""
 REPEAT_S = 60.0
 """How long a form's result is kept for a double click or a reload. It may hold a secret, so this is short."""
 RESULTS_MAX = 1_000
@@ -34,6 +39,45 @@ async def carry_out(action: Action, visit: Visit, origin: str) -> Result:
     if isinstance(result, Done) and result.to == prompt.back and origin:
         return result._replace(to=origin)
     return result
+
+
+class Progress:
+    """Counts what an action of many calls has done, and tells when its time is up."""
+
+    def __init__(self, noun: str, seconds: float | None = None) -> None:
+        self.count = 0
+        self._noun = noun
+        self._until_s = time.monotonic() + (WALK_S if seconds is None else seconds)
+
+    def __str__(self) -> str:
+        return counted(self.count, self._noun)
+
+    @property
+    def is_time_up(self) -> bool:
+        """Whether the time has passed."""
+        return time.monotonic() >= self._until_s
+
+    @property
+    def must_stop(self) -> bool:
+        """Whether no further change may start. A repeat begins at the first queue, and must get beyond what is done."""
+        return bool(self.count) and self.is_time_up
+
+    @contextmanager
+    def reported(self) -> Iterator[None]:
+        """Make an error within the block say what was done before it."""
+        try:
+            yield
+        except Refused as refused:
+            if not self.count:
+                raise
+            message = f"It stopped after {self}: {refused.message}"
+            raise Refused(refused.name, message=message, hint=refused.row.hint) from None
+
+    def done(self, to: str, message: str, *, is_complete: bool) -> Done:
+        """Return the result, which is a success only if something was done and nothing remains."""
+        if not is_complete:
+            return Done(to, f"{message} More may remain: repeat it for the rest.", "warn")
+        return Done(to, message, "good" if self.count else "warn")
 
 
 class Submissions:

@@ -1,7 +1,7 @@
 """The console's pages. To add one, write a module with `ROUTES` and a template, and list it here.
 
 - The cluster: `overview`, `cluster`, `connections` and `dependency_map`.
-- Messaging: `topics`, `groups`, `retries`, `transactions` and `dead_letters`.
+- Messaging: `topics`, `purge`, `groups`, `retries`, `transactions` and `dead_letters`.
 - Finding a message: `messages`, `search` and `trace`.
 - Access: `users`, `quotas` and `audit`.
 """
@@ -17,6 +17,7 @@ from tallymq.service.fronts.http.console.pages import (
     groups,
     messages,
     overview,
+    purge,
     quotas,
     retries,
     search,
@@ -34,6 +35,7 @@ ROUTES: tuple[Page | Action, ...] = (
     *search.ROUTES,
     *trace.ROUTES,
     *topics.ROUTES,
+    *purge.ROUTES,
     *messages.ROUTES,
     *groups.ROUTES,
     *retries.ROUTES,

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 
 from tallymq._base.formats import duration_text
@@ -11,6 +13,7 @@ from tallymq._shared.cluster.health import HUNG_SYNC_MS, SLOW_SYNC_MS, UNUSABLE_
 from tallymq._shared.cluster.joining import data_option, join_command
 from tallymq._shared.cluster.node_states import slow_nodes
 from tallymq._shared.cluster.progress import UNENDED, line_of, picture_of
+from tallymq._shared.cluster.steps import gist_of, split_warnings
 from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq._shared.cluster.upgrade import held_features
 from tallymq.exceptions import TallyError
@@ -135,8 +138,15 @@ async def _show(visit: Visit) -> View:
     return View("cluster.html", shown)
 
 
-def _plan(reply: pb.AddNodeReply | pb.ReplaceNodeReply | pb.RemoveNodeReply | pb.TransferShardReply) -> list[str]:
-    return [step.text for step in reply.steps] or ["Nothing to do."]
+def _with_steps(prompt: Prompt, steps: Sequence[pb.PlanStep]) -> Prompt:
+    """Return a form with the server's steps before its own plan, and with their warnings apart."""
+    parts = [split_warnings(each.text) for each in steps]
+    return replace(
+        prompt,
+        plan=[*(text for text, _ in parts), *prompt.plan],
+        warnings=[each for _, warnings in parts for each in warnings],
+        basis=gist_of((each.text, each.kind == pb.PLAN_STEP_KIND_HAND_OVER) for each in steps),
+    )
 
 
 async def _admit(visit: Visit, *, dry_run: bool) -> tuple[pb.AddNodeReply | pb.ReplaceNodeReply, str]:
@@ -166,9 +176,13 @@ async def _ask_admit(visit: Visit) -> Prompt:
             Field("token_lifetime", "Lifetime of the join token", "1h"),
         )
         return Prompt(title, "Show the plan", CLUSTER, fields=fields, hidden=visit.kept("old"), is_preview=True)
-    plan = _plan((await _admit(visit, dry_run=True))[0])
+    reply, _ = await _admit(visit, dry_run=True)
+    plan = ["The token is shown once. Other changes of nodes wait until this one ends, or you undo it."]
+    if lifetime_ms := visit.parsed("token_lifetime", parsing.duration, 0):
+        plan.append(f"The token expires after {duration_text(lifetime_ms)}.")
     hidden = visit.kept("old", "name", "zone", "token_lifetime", "preview")
-    return Prompt(title, "Create the join token", CLUSTER, plan, hidden=hidden, is_destructive=bool(old))
+    prompt = Prompt(title, "Create the join token", CLUSTER, plan, hidden=hidden, is_destructive=bool(old))
+    return _with_steps(prompt, reply.steps)
 
 
 async def _run_admit(visit: Visit) -> View:
@@ -178,8 +192,10 @@ async def _run_admit(visit: Visit) -> View:
 
 async def _ask_remove(visit: Visit) -> Prompt:
     name = visit.text("name")
-    plan = _plan(await visit.admin.remove_node(pb.RemoveNodeRequest(node=name, dry_run=True), visit.principal))
-    return Prompt(f"Remove {name}", "Remove node", CLUSTER, plan, hidden={"name": name}, is_destructive=True)
+    reply = await visit.admin.remove_node(pb.RemoveNodeRequest(node=name, dry_run=True), visit.principal)
+    plan = ["Once the operation is done, it cannot be undone: the machine can only join as a new node."]
+    prompt = Prompt(f"Remove {name}", "Remove node", CLUSTER, plan, hidden={"name": name}, is_destructive=True)
+    return _with_steps(prompt, reply.steps)
 
 
 async def _remove(visit: Visit) -> Done:
@@ -187,10 +203,13 @@ async def _remove(visit: Visit) -> Done:
     return Done(CLUSTER, f"Operation {reply.operation.operation} has begun. Stop {visit.text('name')} once it is done.")
 
 
-async def _ask_transfer(visit: Visit) -> Prompt:
+async def _ask_transfer(visit: Visit) -> Prompt | Done:
     number = visit.number("shard")
     shard = (await visit.admin.get_shard(pb.GetShardRequest(shard=number), visit.principal)).shard
-    others = {name: name for name in shard.voters if name != shard.status.leader}
+    up = {each.node for each in (await survey(visit)).responding}
+    others = {name: name for name in shard.voters if name in up and name != shard.status.leader}
+    if not others:
+        return Done(CLUSTER, f"Nothing was changed: no other voter of shard {number} is up.", "warn")
     plan = [
         f"{shard.status.leader or 'The leader'} hands the shard to the node that you choose. Writes wait for a moment.",
         "Leader balancing, if it is on, may move it again.",
@@ -209,9 +228,10 @@ async def _ask_cancel(visit: Visit) -> Prompt:
     number = visit.number("operation", most=2**63 - 1)
     request = pb.CancelOperationRequest(operation=number, dry_run=True)
     steps = (await visit.admin.cancel_operation(request, visit.principal)).steps
-    plan = [step.text for step in steps] or ["The operation ends, and no replica changes."]
+    plan = [] if steps else ["The operation ends, and no replica changes."]
     hidden = {"operation": number}
-    return Prompt(f"Undo operation {number}", "Undo operation", CLUSTER, plan, hidden=hidden, is_destructive=True)
+    prompt = Prompt(f"Undo operation {number}", "Undo operation", CLUSTER, plan, hidden=hidden, is_destructive=True)
+    return _with_steps(prompt, steps)
 
 
 async def _cancel(visit: Visit) -> Done:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -12,7 +11,8 @@ from tallymq._base.formats import counted
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
-from tallymq.service.core.errors import Refused
+from tallymq.proto.headers import INBOX_PRUNED, REPAIR_HELD
+from tallymq.service.fronts.http.console.actions import Progress
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.pages.groups import dead_letters_in, get_group, readings_of
 from tallymq.service.fronts.http.console.pages.messages import letter_place
@@ -22,8 +22,6 @@ from tallymq.service.fronts.http.dead_letters import across_queues
 
 COUNT_S = 0.4
 """How long a plan counts. Beyond that it gives the group's total, or a lower bound for a filter."""
-WALK_S = 20.0
-"""How long one request redrives or deletes. The user repeats it for the rest."""
 
 _SELECTION = ("group", "topic", "reason", "id")
 _SKIP_OVERTAKEN = Field(
@@ -41,7 +39,6 @@ _INCLUDE_OVERTAKEN = Field(
 
 
 class _Walk(NamedTuple):
-    handled: int
     is_complete: bool
     time_ms: int
     overtakings: Overtakings
@@ -91,46 +88,60 @@ def _index(visit: Visit, rows: list[tuple[str, str, int]], *, is_complete: bool)
     )
 
 
-async def _walk(visit: Visit, redrive: bool, seconds: float, *, dry_run: bool) -> _Walk:
-    until_ms = 0 if dry_run else visit.number("until", most=2**52)
-    fields = _selection(visit) | {"limit": LIMIT_MAX, "dry_run": dry_run, "until_time_ms": until_ms}
-    admin, principal, overtakings = visit.admin, visit.principal, Overtakings()
-    count, time_ms, until_s, is_single = 0, 0, time.monotonic() + seconds, bool(visit.text("offset"))
+async def _handle_page(visit: Visit, redrive: bool, after: bytes, *, dry_run: bool) -> pb.HandledDeadLetters:
+    until_ms = visit.number("until", most=2**52)
+    fields = _selection(visit) | {"limit": LIMIT_MAX, "dry_run": dry_run, "until_time_ms": until_ms, "after": after}
+    admin, principal = visit.admin, visit.principal
+    if not redrive:
+        return await admin.discard_dead_letters(pb.DiscardDeadLettersRequest(**fields), principal)
+    if not dry_run and visit.text("skip_overtaken"):
+        return await admin.redrive_unless_overtaken(pb.RedriveUnlessOvertakenRequest(**fields), principal)
+    includes = not dry_run and bool(visit.text("include_overtaken"))
+    request = pb.RedriveDeadLettersRequest(**fields, include_overtaken=includes)
+    return await admin.redrive_dead_letters(request, principal)
+
+
+async def _walk(visit: Visit, redrive: bool, progress: Progress, *, dry_run: bool) -> _Walk:
+    overtakings = Overtakings()
+    time_ms = 0
+    is_single = bool(visit.text("offset"))
     after = letter_place(visit.number("queue"), visit.number("offset", most=2**63 - 2)) if is_single else b""
     while True:
-        try:
-            if redrive and not dry_run and visit.text("skip_overtaken"):
-                request = pb.RedriveUnlessOvertakenRequest(**fields, after=after)
-                page = await admin.redrive_unless_overtaken(request, principal)
-            elif redrive:
-                includes = not dry_run and bool(visit.text("include_overtaken"))
-                plain = pb.RedriveDeadLettersRequest(**fields, after=after, include_overtaken=includes)
-                page = await admin.redrive_dead_letters(plain, principal)
-            else:
-                page = await admin.discard_dead_letters(pb.DiscardDeadLettersRequest(**fields, after=after), principal)
-        except Refused as refused:
-            if dry_run or not count:
-                raise
-            message = f"It stopped after {counted(count, 'dead letter')}: {refused.message}"
-            raise Refused(refused.name, message=message, hint=refused.row.hint) from None
+        page = await _handle_page(visit, redrive, after, dry_run=dry_run)
         if redrive:
             overtakings.add(page)
-        count, time_ms, after = count + page.count, max(time_ms, page.time_ms), b"" if is_single else page.next
-        if not after or time.monotonic() > until_s:
-            return _Walk(count, not after, time_ms, overtakings)
+        progress.count += page.count
+        time_ms = max(time_ms, page.time_ms)
+        after = b"" if is_single else page.next
+        if not after or (progress.is_time_up if dry_run else progress.must_stop):
+            return _Walk(not after, time_ms, overtakings)
 
 
-async def _ask(redrive: bool, visit: Visit) -> Prompt:
+async def _subject(visit: Visit, found: Progress, *, is_complete: bool) -> str:
     group, topic, reason = visit.text("group"), visit.text("topic"), visit.text("reason")
-    walk = await _walk(visit, redrive, COUNT_S, dry_run=True)
     if visit.text("id"):
-        subject = f"Dead letter {visit.text('id')}"
-    elif walk.is_complete or reason:
-        subject = f"{'' if walk.is_complete else 'At least '}{counted(walk.handled, 'dead letter')}"
+        return f"Dead letter {visit.text('id')} of {group} on {topic}"
+    if is_complete or reason:
+        count = f"{'' if is_complete else 'At least '}{found}"
     else:
         queues = (await get_group(visit, "group")).group.queues
-        subject = counted(sum(each.dead_letters for each in queues if each.topic == topic), "dead letter")
-    subject += f" of {group} on {topic}" + (f' with "{reason}" in the reason' if reason else "")
+        count = counted(sum(each.dead_letters for each in queues if each.topic == topic), "dead letter")
+    return f"{count} of {group} on {topic}" + (f' with "{reason}" in the reason' if reason else "")
+
+
+def _nothing_found(visit: Visit, redrive: bool) -> Done:
+    if visit.text("id"):
+        return Done(_address(visit), f"Message {visit.text('id')} is no longer a dead letter.", "warn")
+    guarded = f' A redrive takes those with "{INBOX_PRUNED}" or "{REPAIR_HELD}" only if you filter by that reason.'
+    return Done(_address(visit), f"Nothing was changed: no dead letter matches.{guarded if redrive else ''}", "warn")
+
+
+async def _ask(redrive: bool, visit: Visit) -> Prompt | Done:
+    found = Progress("dead letter", COUNT_S)
+    walk = await _walk(visit, redrive, found, dry_run=True)
+    if walk.is_complete and not found.count and not walk.overtakings:
+        return _nothing_found(visit, redrive)
+    subject = await _subject(visit, found, is_complete=walk.is_complete)
     if redrive:
         plan = [f"{subject} will be delivered again, to this group only, with fresh attempts."]
         if walk.overtakings and walk.overtakings.are_left_out:
@@ -141,27 +152,35 @@ async def _ask(redrive: bool, visit: Visit) -> Prompt:
             plan.append("Not all have been checked yet: a later message of the same key may have overtaken others.")
     else:
         plan = [f"{subject} will be deleted for good."]
-    verb, hidden = (
-        "Redrive" if redrive else "Delete",
-        visit.kept(*_SELECTION, "queue", "offset") | {"until": str(walk.time_ms)},
-    )
     if not visit.text("id"):
         plan.append("Messages that become dead letters from now on are left alone.")
+    verb = "Redrive" if redrive else "Delete"
     choice = _INCLUDE_OVERTAKEN if walk.overtakings.are_left_out else _SKIP_OVERTAKEN
-    fields = [choice] if redrive else []
-    return Prompt(f"{verb} dead letters", verb, _address(visit), plan, fields, hidden, is_destructive=not redrive)
+    return Prompt(
+        f"{verb} dead letters",
+        verb,
+        _address(visit),
+        plan,
+        [choice] if redrive else [],
+        visit.kept(*_SELECTION, "queue", "offset") | {"until": visit.text("until") or walk.time_ms},
+        is_destructive=not redrive,
+        # A plan that named no risk must not overwrite newer data.
+        basis=bool(walk.overtakings),
+    )
 
 
 async def _run(redrive: bool, visit: Visit) -> Done:
     if not visit.text("until"):
         raise invalid("Look at the plan first.")
-    walk = await _walk(visit, redrive, WALK_S, dry_run=False)
-    rest = "" if walk.is_complete else " More may remain: repeat it for the rest."
-    if walk.overtakings:
-        are_left_out = walk.overtakings.are_left_out or visit.text("skip_overtaken")
-        outcome = "They were left out." if are_left_out else "They may overwrite newer data."
-        rest = f" {walk.overtakings} {outcome}{rest}"
-    return Done(_address(visit), f"{'Redrove' if redrive else 'Deleted'} {counted(walk.handled, 'dead letter')}.{rest}")
+    progress = Progress("dead letter")
+    with progress.reported():
+        walk = await _walk(visit, redrive, progress, dry_run=False)
+    message = f"{'Redrove' if redrive else 'Deleted'} {progress}."
+    if not walk.overtakings:
+        return progress.done(_address(visit), message, is_complete=walk.is_complete)
+    are_left_out = walk.overtakings.are_left_out or visit.text("skip_overtaken")
+    message += f" {walk.overtakings} {'They were left out.' if are_left_out else 'They may overwrite newer data.'}"
+    return progress.done(_address(visit), message, is_complete=walk.is_complete)._replace(tone="warn")
 
 
 def _address(visit: Visit) -> str:
@@ -169,7 +188,7 @@ def _address(visit: Visit) -> str:
 
 
 ROUTES: tuple[Page | Action, ...] = (
-    Page("dead-letters", "dead-letters", _list),
+    Page("dead-letters", "dead-letters", _list, filters=("reason",)),
     Action("dead-letters/redrive", "dead-letters", partial(_ask, True), partial(_run, True)),
     Action("dead-letters/delete", "dead-letters", partial(_ask, False), partial(_run, False)),
 )

@@ -5,12 +5,14 @@ from __future__ import annotations
 import secrets
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from tallymq._base.formats import counted, show_rate
 from tallymq._shared.cluster.lag import lag_item, with_drain_text
 from tallymq._shared.cluster.survey import Survey
+from tallymq._shared.group_changes import other_pauses
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.lag import lag_messages
@@ -134,29 +136,42 @@ def _address(visit: Visit) -> str:
     return url("group", name=visit.text("name"))
 
 
-async def _set_options(visit: Visit, options: pb.GroupOptions, message: str) -> Done:
+async def _set_options(visit: Visit, options: pb.GroupOptions) -> pb.UpdateGroupReply:
     request = pb.UpdateGroupRequest(name=visit.text("name"), topic=visit.text("topic"), options=options)
-    if missing := (await visit.admin.update_group(request, visit.principal)).missing_shards:
-        message += f" {counted(len(missing), 'shard')} without a leader will get the change later."
-    return Done(_address(visit), message)
+    return await visit.admin.update_group(request, visit.principal)
+
+
+def _updated(visit: Visit, reply: pb.UpdateGroupReply, message: str, caveat: str = "") -> Done:
+    caveats = [caveat] if caveat else []
+    if missing := reply.missing_shards:
+        caveats.append(f"{counted(len(missing), 'shard')} without a leader will get the change later.")
+    return Done(_address(visit), " ".join([message, *caveats]), "warn" if caveats else "good")
+
+
+def _other_pauses(visit: Visit, group: pb.Group) -> str:
+    """Return a sentence about the pauses that outlast the one that is ended, or ""."""
+    paused_topics = [each.topic for each in group.topic_options if each.options.paused]
+    return other_pauses(visit.text("topic"), paused_topics, is_group_paused=group.options.paused)
 
 
 async def _ask_pause(paused: bool, visit: Visit) -> Prompt:
-    await get_group(visit)
+    group = (await get_group(visit)).group
+    if paused:
+        plan = ["The consumers get no new messages, and the lag grows.", "They can still finish those in flight."]
+    elif others := _other_pauses(visit, group):
+        plan = [f"The pause of {_subject(visit)} ends. {others}"]
+    else:
+        plan = ["The consumers get messages again, starting with the backlog."]
     verb = "Pause" if paused else "Resume"
-    plan = ["The consumers get no new messages, and the lag grows.", "They can still finish those in flight."]
-    return Prompt(
-        f"{verb} {_subject(visit)}",
-        f"{verb} deliveries",
-        _address(visit),
-        plan if paused else ["The consumers get messages again, starting with the backlog."],
-        hidden=visit.kept("name", "topic"),
-    )
+    hidden = visit.kept("name", "topic")
+    return Prompt(f"{verb} {_subject(visit)}", f"{verb} deliveries", _address(visit), plan, hidden=hidden, basis=plan)
 
 
 async def _pause(paused: bool, visit: Visit) -> Done:
-    message = f"Deliveries to {_subject(visit)} are {'paused' if paused else 'resumed'}."
-    return await _set_options(visit, pb.GroupOptions(paused=paused), message)
+    reply = await _set_options(visit, pb.GroupOptions(paused=paused))
+    if not paused and (others := _other_pauses(visit, reply.group)):
+        return _updated(visit, reply, f"The pause of {_subject(visit)} has ended.", others)
+    return _updated(visit, reply, f"Deliveries to {_subject(visit)} are {'paused' if paused else 'resumed'}.")
 
 
 async def _ask_limit(visit: Visit) -> Prompt:
@@ -166,13 +181,14 @@ async def _ask_limit(visit: Visit) -> Prompt:
     now = show_rate(options.max_rate, options.max_rate_per_hour) if options.max_rate else "off"
     field = Field("rate_limit", "Rate limit", now, "Deliveries to all consumers: 500/s, 20/m or off.", required=True)
     hidden = visit.kept("name", "topic")
-    return Prompt(f"Limit the rate of {_subject(visit)}", "Apply", _address(visit), fields=[field], hidden=hidden)
+    title = f"Limit the rate of {_subject(visit)}"
+    return Prompt(title, "Apply", _address(visit), [f"The limit is now {now}."], [field], hidden, basis=now)
 
 
 async def _limit(visit: Visit) -> Done:
     rate = visit.parsed("rate_limit", parsing.group_rate, GroupRate(0))
     message = f"The rate of {_subject(visit)} is set to {show_rate(rate.per_second, rate.per_hour)}."
-    return await _set_options(visit, pb.GroupOptions(**rate.fields()), message)
+    return _updated(visit, await _set_options(visit, pb.GroupOptions(**rate.fields())), message)
 
 
 def _reset_request(visit: Visit, *, dry_run: bool) -> pb.ResetGroupRequest:
@@ -234,18 +250,23 @@ def _losses(reply: pb.LeaveTopicReply) -> str:
     return f"{counted(reply.unread, 'unread message')} and {counted(reply.dead_letters, 'dead letter')}"
 
 
-async def _ask_leave(visit: Visit) -> Prompt:
+async def _ask_leave(visit: Visit) -> Prompt | Done:
     request = _leave_request(visit, dry_run=True)
     reply = await visit.admin.leave_topic(request, visit.principal)
+    if not reply.was_member:
+        return Done(_address(visit), f"Nothing was changed: the group has nothing on {request.topic}.", "warn")
     plan = [
         f"The group gives up {_losses(reply)}, and its override and options on this topic.",
+        "It also gives up the messages that arrive until you confirm. Its position and dead letters are gone for good.",
         "The topic's retention no longer waits for the group. The group's other topics are not affected.",
         "If the group reads the topic again, it starts like a new group. An inbox still skips what it has applied.",
         "It can then get the unread messages and former dead letters that the topic still has.",
     ]
     fields = [Field("confirm", f"Type {request.topic} to confirm", required=True)]
     title = f"Let {request.group} leave {request.topic}"
-    return Prompt(title, "Leave topic", _address(visit), plan, fields, visit.kept("name", "topic"), is_destructive=True)
+    hidden = visit.kept("name", "topic")
+    back = _address(visit)
+    return Prompt(title, "Leave topic", back, plan, fields, hidden, is_destructive=True, basis=reply.dead_letters)
 
 
 async def _leave(visit: Visit) -> Done:
@@ -255,15 +276,11 @@ async def _leave(visit: Visit) -> Done:
     return Done(_address(visit), f"The group has left {request.topic}, and given up {_losses(reply)}.")
 
 
-async def _require_override(visit: Visit) -> None:
-    """Raise Refused unless there is one. PutGroup would create an unknown group, and reset one without a topic."""
+async def _ask_remove_override(visit: Visit) -> Prompt | Done:
+    # Without this check, PutGroup would create an unknown group, and reset one without a topic.
     group = (await get_group(visit)).group
     if not any(each.topic == visit.text("topic") for each in group.topic_settings):
-        raise invalid("The group has no override on this topic.")
-
-
-async def _ask_remove_override(visit: Visit) -> Prompt:
-    await _require_override(visit)
+        return Done(_address(visit), "Nothing was changed: the group has no override on this topic.", "warn")
     plan = [
         "The group's own attempts, backoff and lease apply on this topic.",
         "A consumer that states a retry policy creates the override again at its next start.",
@@ -273,7 +290,6 @@ async def _ask_remove_override(visit: Visit) -> Prompt:
 
 
 async def _remove_override(visit: Visit) -> Done:
-    await _require_override(visit)
     await visit.admin.put_group(pb.PutGroupRequest(name=visit.text("name"), topic=visit.text("topic")), visit.principal)
     return Done(_address(visit), f"The override of {_subject(visit)} is removed.")
 
@@ -281,13 +297,14 @@ async def _remove_override(visit: Visit) -> Done:
 async def _ask_delete(visit: Visit) -> Prompt:
     group = (await get_group(visit)).group
     readings, lag = readings_of(group), sum(each.messages for each in group.lags)
+    dead_letters = {each.topic: each.dead_letters for each in readings}
     plan = [
         f"Its position on {counted(len(readings), 'topic')} is forgotten, with {counted(lag, 'unfinished message')}.",
-        f"{counted(sum(each.dead_letters for each in readings), 'dead letter')} will be deleted for good.",
+        f"{counted(sum(dead_letters.values()), 'dead letter')} will be deleted for good.",
     ]
     if group.consumers:
         plan.append(f"The deletion is rejected until you stop its {counted(group.consumers, 'consumer')}.")
-    return deletion_prompt(visit, "group", group.name, _address(visit), plan)
+    return replace(deletion_prompt(visit, "group", group.name, _address(visit), plan), basis=dead_letters)
 
 
 async def _delete(visit: Visit) -> Done:

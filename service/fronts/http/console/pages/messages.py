@@ -9,12 +9,14 @@ import secrets
 from collections.abc import Mapping, Sequence
 
 from tallymq._base.compression import plain_body
+from tallymq._base.formats import size_text
 from tallymq.exceptions import DecodeError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.dead_letters import PLACE, Place
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.model import Message
+from tallymq.service.fronts.http.console import FORM_BYTES_MAX
 from tallymq.service.fronts.http.console.pages.topics import get_topic
 from tallymq.service.fronts.http.console.visit import (
     ROWS,
@@ -142,7 +144,7 @@ async def _download(visit: Visit) -> Download:
 async def _ask_publish(visit: Visit) -> Prompt:
     topic = (await get_topic(visit, "topic")).topic
     fields = (
-        Field("body", "Body", kind="textarea"),
+        Field("body", "Body", help=f"The whole form takes {size_text(FORM_BYTES_MAX)}, URL-encoded.", kind="textarea"),
         Field("key", "Key", help="Messages with the same key share a queue.", required=bool(topic.settings.order)),
         Field("tag", "Tag"),
         Field("headers", "Headers", help="One NAME=VALUE on each line.", kind="textarea"),
@@ -173,7 +175,12 @@ def _headers(text: str) -> Mapping[str, str]:
     pairs = [line.partition("=") for line in text.splitlines() if line.strip()]
     if not all(equals and name.strip() for name, equals, _ in pairs):
         raise invalid("Headers: write one NAME=VALUE on each line.")
-    return {name.strip(): value.strip() for name, _, value in pairs}
+    headers: dict[str, str] = {}
+    for name, _, value in pairs:
+        if name.strip() in headers:
+            raise invalid(f"Headers: {name.strip()} is given twice, and a header has one value.")
+        headers[name.strip()] = value.strip()
+    return headers
 
 
 ROUTES: tuple[Page | Action, ...] = (

@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from tallymq._base.formats import size_text
+from tallymq._shared.slips import slips_of
 from tallymq.proto import admin_pb2 as pb
+from tallymq.service.core.access.policy import tenant_of
+from tallymq.service.core.errors import Error, ignoring
 from tallymq.service.fronts.http.console.listing import named_page
-from tallymq.service.fronts.http.console.pages.topics import size_or_off
-from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, url
+from tallymq.service.fronts.http.console.settings import (
+    BYTE_RATE_LIMIT,
+    COUNT_LIMIT,
+    RATE_LIMIT,
+    SIZE_LIMIT,
+    Setting,
+    SettingsForm,
+)
+from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, invalid, url
 
 QUOTAS = {
     "messages_per_second": "Messages/s",
@@ -21,6 +31,7 @@ QUOTAS = {
     "in_doubt": "In doubt",
     "groups": "Groups",
 }
+_KINDS = {"messages_per_second": RATE_LIMIT, "bytes_per_second": BYTE_RATE_LIMIT, "stored_bytes": SIZE_LIMIT}
 
 
 class Usage(NamedTuple):
@@ -45,19 +56,22 @@ def usage_of(account: pb.Account) -> list[Usage]:
     return found
 
 
-def _fields(now: pb.Quotas) -> list[Field]:
-    texts = {name: _text(name, getattr(now, name)) if getattr(now, name) else "" for name in QUOTAS}
-    return [
-        Field(name, label, texts[name], "Such as 10MiB." if "bytes" in name else "") for name, label in QUOTAS.items()
-    ]
+def _settings(now: pb.Quotas, names: Iterable[str] = QUOTAS) -> list[Setting]:
+    def setting(name: str) -> Setting:
+        example = "Such as 10MiB. " if "bytes" in name else ""
+        kind = _KINDS.get(name, COUNT_LIMIT)
+        return Setting(name, QUOTAS[name], name, kind, getattr(now, name), f"{example}Empty or 0 for no limit.")
+
+    return [*map(setting, names)]
 
 
-def _changes(visit: Visit, now: pb.Quotas) -> pb.Quotas:
-    """Compare the texts, because the form shows rounded values."""
-    changed = [each.name for each in _fields(now) if visit.text(each.name) != each.value]
-    return pb.Quotas(
-        **{name: visit.parsed(name, size_or_off, 0) if "bytes" in name else visit.number(name) for name in changed}
-    )
+def _names_for(kind: str, name: str = "") -> list[str]:
+    """Return the quotas that a tenant or user can have. Without a name, return those of its defaults."""
+    if kind == "tenant":
+        return [*QUOTAS]
+    # A user is held to these two by what its tenant has.
+    of_tenant = ("stored_bytes", "topics") if name and not tenant_of(name) else ()
+    return [each for each in QUOTAS if each not in ("groups", *of_tenant)]
 
 
 async def _list(visit: Visit) -> View:
@@ -82,60 +96,94 @@ async def _show(visit: Visit) -> View:
     return View("tenant.html", {"reply": reply, "name": reply.tenant.name, "first": first, **shown})
 
 
-_EMPTY = "An empty quota means no limit. Beyond a quota, callers get the error QUOTA_EXCEEDED."
+_BEYOND = "Beyond a quota, callers get the error QUOTA_EXCEEDED. A lower quota deletes nothing."
 
 
 async def _defaults(kind: str, visit: Visit) -> pb.Quotas:
     return (await visit.admin.get_default_quotas(pb.GetDefaultQuotasRequest(kind=kind), visit.principal)).quotas
 
 
-async def _ask_defaults(kind: str, back: str, visit: Visit) -> Prompt:
-    plan = [f"Each new {kind} gets these quotas. Existing {kind}s keep theirs.", _EMPTY]
-    return Prompt(f"Quotas of new {kind}s", "Apply", url(back), plan, _fields(await _defaults(kind, visit)))
+async def _defaults_form(kind: str, back: str, visit: Visit) -> SettingsForm:
+    settings = _settings(await _defaults(kind, visit), _names_for(kind))
+    return SettingsForm(visit, f"Quotas of new {kind}s", url(back), settings)
+
+
+async def _ask_defaults(kind: str, back: str, visit: Visit) -> Prompt | Done:
+    form = await _defaults_form(kind, back, visit)
+    if not visit.text("preview"):
+        return form.first_step()
+    remarks = [f"Each new {kind} gets these quotas. Existing {kind}s keep theirs."]
+    return form.second_step(remarks, slips_of(f"Each new {kind}", form.changes(), labels=QUOTAS))
 
 
 async def _change_defaults(kind: str, back: str, visit: Visit) -> Done:
-    request = pb.UpdateDefaultQuotasRequest(kind=kind, quotas=_changes(visit, await _defaults(kind, visit)))
+    changes = (await _defaults_form(kind, back, visit)).changes()
+    request = pb.UpdateDefaultQuotasRequest(kind=kind, quotas=pb.Quotas(**changes))
     await visit.admin.update_default_quotas(request, visit.principal)
     return Done(url(back), "The default quotas are stored.")
 
 
+async def _creation_form(visit: Visit) -> SettingsForm:
+    return SettingsForm(visit, "Create a tenant", url("quotas"), _settings(await _defaults("tenant", visit)))
+
+
 async def _ask_create(visit: Visit) -> Prompt:
-    plan = ["The tenant owns the topics, groups and users whose names begin with its name and a slash.", _EMPTY]
-    fields = [Field("name", "Name", required=True), *_fields(await _defaults("tenant", visit))]
-    return Prompt("Create a tenant", "Create tenant", url("quotas"), plan, fields)
+    form = await _creation_form(visit)
+    plan = ["The tenant owns the topics, groups and users whose names begin with its name and a slash.", _BEYOND]
+    fields = [Field("name", "Name", required=True), *(each.input for each in form.settings)]
+    return Prompt(form.title, "Create tenant", form.back, plan, fields, form.shown, basis=form.shown)
 
 
 async def _create(visit: Visit) -> Done:
-    request = pb.CreateTenantRequest(name=visit.text("name"), quotas=_changes(visit, await _defaults("tenant", visit)))
-    await visit.admin.create_tenant(request, visit.principal)
-    return Done(url("tenant", name=request.name), f"Tenant {request.name} is ready.")
+    changes = (await _creation_form(visit)).changes()
+    # CreateTenant succeeds for an existing tenant, and leaves its quotas as they are.
+    with ignoring(Error.UNKNOWN_TENANT):
+        raise invalid(f"Tenant {(await _get_tenant(visit)).tenant.name} exists already, and was not changed.")
+    request = pb.CreateTenantRequest(name=visit.text("name"), quotas=pb.Quotas(**changes))
+    tenant = (await visit.admin.create_tenant(request, visit.principal)).tenant
+    address = url("tenant", name=tenant.name)
+    if any(getattr(tenant.quotas, name) != value for name, value in changes.items()):
+        return Done(address, f"Tenant {tenant.name} exists already with other quotas, and was not changed.", "warn")
+    slips = slips_of("Warning", changes, tenant.usage, QUOTAS)
+    return Done(address, " ".join([f"Tenant {tenant.name} is ready.", *slips]), "warn" if slips else "good")
 
 
-async def _quotas_of(kind: str, visit: Visit) -> pb.Quotas:
+async def _account(kind: str, visit: Visit) -> pb.Account:
     if kind == "tenant":
-        return (await _get_tenant(visit)).tenant.quotas
+        return (await _get_tenant(visit)).tenant
     request = pb.GetUserQuotasRequest(name=visit.text("name"))
-    return (await visit.admin.get_user_quotas(request, visit.principal)).user.quotas
+    return (await visit.admin.get_user_quotas(request, visit.principal)).user
 
 
-async def _ask_change(kind: str, visit: Visit) -> Prompt:
-    name, fields = visit.text("name"), _fields(await _quotas_of(kind, visit))
-    return Prompt(f"Quotas of {name}", "Apply", url(kind, name=name), [_EMPTY], fields, {"name": name})
+def _change_form(kind: str, visit: Visit, account: pb.Account) -> SettingsForm:
+    settings = _settings(account.quotas, _names_for(kind, account.name))
+    return SettingsForm(visit, f"Quotas of {account.name}", url(kind, name=account.name), settings)
+
+
+async def _ask_change(kind: str, visit: Visit) -> Prompt | Done:
+    account = await _account(kind, visit)
+    form = _change_form(kind, visit, account)
+    if not visit.text("preview"):
+        return form.first_step()
+    subject = f"{kind.capitalize()} {account.name}"
+    return form.second_step([_BEYOND], slips_of(subject, form.changes(), account.usage, QUOTAS))
 
 
 async def _change(kind: str, visit: Visit) -> Done:
-    name, changes = visit.text("name"), _changes(visit, await _quotas_of(kind, visit))
-    if changes.ListFields() and kind == "tenant":
-        await visit.admin.update_tenant(pb.UpdateTenantRequest(name=name, quotas=changes), visit.principal)
-    elif changes.ListFields():
-        await visit.admin.update_user_quotas(pb.UpdateUserQuotasRequest(name=name, quotas=changes), visit.principal)
-    return Done(url(kind, name=name), "The quotas are stored.")
+    form = _change_form(kind, visit, await _account(kind, visit))
+    name, quotas = visit.text("name"), pb.Quotas(**form.changes())
+    if kind == "tenant":
+        await visit.admin.update_tenant(pb.UpdateTenantRequest(name=name, quotas=quotas), visit.principal)
+    else:
+        await visit.admin.update_user_quotas(pb.UpdateUserQuotasRequest(name=name, quotas=quotas), visit.principal)
+    return Done(form.back, "The quotas are stored.")
 
 
 async def _ask_delete(visit: Visit) -> Prompt:
     name = (await _get_tenant(visit)).tenant.name
-    plan = ["The tenant and its quotas are deleted. That is rejected while it has topics, groups, users or grants."]
+    plan = [
+        "The tenant and its quotas are deleted for good. That is rejected while it has topics, groups, users or grants."
+    ]
     back, hidden = url("tenant", name=name), {"name": name}
     return Prompt(f"Delete {name}", "Delete tenant", back, plan, hidden=hidden, is_destructive=True)
 

@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
-from tallymq._base.formats import counted, duration_text, size_text
+from tallymq._base.formats import counted
+from tallymq._base.records import PRIORITY_MAX
+from tallymq._shared.purges import plan_purge
+from tallymq._shared.slips import slips_of
+from tallymq._shared.topic_changes import Shape, TopicChange
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
-from tallymq.service.core.errors import Refused
+from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX
+from tallymq.service.core.access.policy import tenant_of
+from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.fronts.http.console.activity import get_rates
 from tallymq.service.fronts.http.console.listing import named_page
+from tallymq.service.fronts.http.console.settings import DURATION, RATE_LIMIT, SIZE_LIMIT, Kind, Setting, SettingsForm
 from tallymq.service.fronts.http.console.survey import survey
 from tallymq.service.fronts.http.console.visit import (
     ROWS,
@@ -25,12 +33,13 @@ from tallymq.service.fronts.http.console.visit import (
     View,
     Visit,
     deletion_prompt,
-    invalid,
     url,
 )
 
 COUNTED_QUEUES_MAX = 64
 """The list leaves out the figures of topics with more queues."""
+COUNT_S_MAX = 3.0
+"""How long a plan counts the messages that a shorter retention deletes."""
 CLASSES = {"normal": pb.TOPIC_CLASS_NORMAL, "critical": pb.TOPIC_CLASS_CRITICAL, "bulk": pb.TOPIC_CLASS_BULK}
 
 
@@ -96,96 +105,125 @@ async def _ask_create(_visit: Visit) -> Prompt:
 async def _create(visit: Visit) -> Done:
     name, order = visit.text("name"), visit.text("order")
     settings = pb.TopicSettings(
-        retention_ms=visit.parsed("retention", parsing.duration, 0),
+        retention_ms=visit.parsed("retention", _retention, 0),
         order=pb.TOPIC_ORDER_KEY if order == "key" else pb.TOPIC_ORDER_NONE,
         priority=order == "priority",
     )
     request = pb.CreateTopicRequest(
         name=name,
-        queue_count=visit.number("queues"),
+        queue_count=visit.parsed("queues", _queue_count, 0),
         settings=settings,
         spread=bool(visit.text("spread")),
         beside=visit.text("beside"),
     )
+    # CreateTopic succeeds for an existing topic, and leaves its settings as they are.
+    with ignoring(Error.UNKNOWN_TOPIC):
+        await get_topic(visit)
+        raise _exists(name)
     reply = await visit.admin.create_topic(request, visit.principal)
-    caveat = f", but not beside {request.beside}" if request.beside and not reply.is_beside else ""
-    return Done(url("topic", name=name), f"Topic {name} is ready{caveat}.")
+    if settings.retention_ms not in (0, reply.topic.settings.retention_ms):
+        raise _exists(name)
+    if request.beside and not reply.is_beside:
+        return Done(url("topic", name=name), f"Topic {name} is ready, but not beside {request.beside}.", "warn")
+    return Done(url("topic", name=name), f"Topic {name} is ready.")
 
 
-class _Setting(NamedTuple):
-    field: Field
-    attribute: str
-    """Its name in UpdateTopicRequest."""
-    parse: Callable[[str], int]
+def _exists(name: str) -> Refused:
+    message = f"Topic {name} exists already, and was not changed."
+    return Refused(Error.TOPIC_EXISTS, message=message, hint="Choose another name, or change that topic's settings.")
 
 
-def _settings(topic: pb.Topic) -> tuple[_Setting, ...]:
-    now = topic.settings
-    size = size_text(now.retention_bytes) if now.retention_bytes else "off"
-    topic_class = next(name for name, number in CLASSES.items() if number == now.topic_class)
-    classes = {"normal": "Normal", "critical": "Critical: never shed", "bulk": "Bulk: shed first"}
-    queues = len(topic.queue_shards) // (10 if now.priority else 1)
-    fields = (
-        Field("retention", "Retention", duration_text(now.retention_ms), "Such as 12h or 30d."),
-        Field("size_limit", "Size limit per queue", size, "Such as 10GiB, or off."),
-        Field("rate_limit", "Rate limit", str(now.max_rate or "off"), "Messages per second, or off."),
-        Field("class", "Class", topic_class, "What an overloaded node does with new messages.", choices=classes),
-        Field("queues", "Queues per priority" if now.priority else "Queues", str(queues), "It can only grow."),
-    )
-    attributes = ("retention_ms", "retention_bytes", "max_rate", "topic_class", "queue_count")
-    parsers = (parsing.duration, size_or_off, parsing.rate, _class_of, _queue_count)
-    return tuple(map(_Setting, fields, attributes, parsers))
-
-
-def size_or_off(text: str) -> int:
-    """Parse a size, where `off` means 0."""
-    return 0 if text.lower() in ("off", "none") else parsing.size(text)
+def _retention(text: str) -> int:
+    if not (retention_ms := parsing.duration(text)):
+        raise parsing.ParseError("it must be greater than zero. To keep messages for long, write for example 3650d.")
+    return retention_ms
 
 
 def _class_of(text: str) -> int:
     if text not in CLASSES:
-        raise invalid(f"The class is one of {', '.join(CLASSES)}.")
+        raise parsing.ParseError(f"it is one of {', '.join(CLASSES)}.")
     return CLASSES[text]
 
 
 def _queue_count(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) < 6):
-        raise invalid("Queues: write a whole number from 1 to 1024.")
-    return int(text)
+    if not 1 <= (count := parsing.whole_number(text) or 0) <= QUEUE_COUNT_MAX:
+        raise parsing.ParseError(f"write a whole number from 1 to {QUEUE_COUNT_MAX:,}.")
+    return count
 
 
-def _changed(visit: Visit, topic: pb.Topic) -> list[_Setting]:
-    """Compare the texts, because the form shows rounded values."""
-    return [each for each in _settings(topic) if visit.text(each.field.name) not in ("", each.field.value)]
+_RETENTION = DURATION._replace(parse=_retention)
+_CLASS = Kind(_class_of, {number: name for name, number in CLASSES.items()}.__getitem__)
+_QUEUES = Kind(_queue_count, str)
 
 
-async def _update(visit: Visit, topic: pb.Topic, *, dry_run: bool) -> pb.Topic:
-    changes: dict[str, Any] = {
-        each.attribute: visit.parsed(each.field.name, each.parse, 0) for each in _changed(visit, topic)
-    }
-    request = pb.UpdateTopicRequest(name=topic.name, dry_run=dry_run, **changes)
-    return (await visit.admin.update_topic(request, visit.principal)).topic if changes else topic
+def _settings_form(visit: Visit, topic: pb.Topic) -> SettingsForm:
+    now = topic.settings
+    classes = {"normal": "Normal", "critical": "Critical: never shed", "bulk": "Bulk: shed first"}
+    if tenant_of(visit.principal.name) and not visit.may("administer") and now.topic_class != CLASSES["critical"]:
+        del classes["critical"]
+    queues = len(topic.queue_shards) // (PRIORITY_MAX + 1 if now.priority else 1)
+    queues_label = "Queues per priority" if now.priority else "Queues"
+    size_help = "Such as 10GiB. Empty or 0 for no limit."
+    rate_help = "Messages per second. Empty or 0 for no limit."
+    class_help = "What an overloaded node does with new messages."
+    settings = (
+        Setting("retention", "Retention", "retention_ms", _RETENTION, now.retention_ms, "Such as 12h or 30d."),
+        Setting("size_limit", "Size limit per queue", "retention_bytes", SIZE_LIMIT, now.retention_bytes, size_help),
+        Setting("rate_limit", "Rate limit", "max_rate", RATE_LIMIT, now.max_rate, rate_help),
+        Setting("class", "Class", "topic_class", _CLASS, now.topic_class, class_help, classes),
+        Setting("queues", queues_label, "queue_count", _QUEUES, queues, "It can only grow."),
+    )
+    return SettingsForm(visit, f"Change {topic.name}", url("topic", name=topic.name), settings)
 
 
-async def _ask_settings(visit: Visit) -> Prompt:
-    topic = (await get_topic(visit)).topic
-    title, back = f"Change {topic.name}", url("topic", name=topic.name)
+async def _update(form: SettingsForm, *, dry_run: bool) -> pb.Topic:
+    visit = form.visit
+    changes: dict[str, Any] = form.changes()
+    request = pb.UpdateTopicRequest(name=visit.text("name"), dry_run=dry_run, **changes)
+    return (await visit.admin.update_topic(request, visit.principal)).topic
+
+
+def _shape(topic: pb.Topic) -> Shape:
+    now = topic.settings
+    return Shape(now.retention_ms, now.retention_bytes, tuple(topic.queue_shards), bool(now.order))
+
+
+async def _deletions(visit: Visit, reply: pb.GetTopicReply, change: TopicChange) -> list[str]:
+    """Count the messages beyond the new limits."""
+    uncounted = ["The messages beyond the new limit cannot be counted now."]
+    counts = []
+    if change.lowers_size_limit:
+        if reply.missing_shards:
+            return uncounted
+        queues = [(each.next_offset - each.first_offset, each.record_bytes) for each in reply.topic.queues]
+        counts.append(change.excess_text(queues))
+    if change.shortens_retention:
+        before_ms = max(visit.core.forwarding.directory.clock_ms() - change.new.retention_ms, 1)
+        call = partial(visit.admin.purge_topic, principal=visit.principal)
+        try:
+            async with asyncio.timeout(COUNT_S_MAX):
+                expired = await plan_purge(call, reply.topic, before_ms, 0, delayed=False)
+        except (Refused, TimeoutError):
+            return uncounted
+        counts.append(change.expired_text(expired.preview.messages))
+    return counts
+
+
+async def _ask_settings(visit: Visit) -> Prompt | Done:
+    reply = await get_topic(visit)
+    form = _settings_form(visit, reply.topic)
     if not visit.text("preview"):
-        fields = [each.field for each in _settings(topic)]
-        return Prompt(title, "Show the plan", back, fields=fields, hidden=visit.kept("name"), is_preview=True)
-    new, old = (await _update(visit, topic, dry_run=True)).settings, topic.settings
-    changed = [each.field for each in _changed(visit, topic)]
-    plan = [f"{each.label} changes from {each.value} to {visit.text(each.name)}." for each in changed]
-    drops = new.retention_ms < old.retention_ms or 0 < new.retention_bytes < (old.retention_bytes or 2**63)
-    if drops:
-        plan.append("Messages beyond the new limit are deleted for good.")
-    hidden = visit.kept("name", "preview", *(each.name for each in changed))
-    return Prompt(title, "Apply", back, plan or ["Nothing changes."], hidden=hidden, is_destructive=drops)
+        return form.first_step()
+    change = TopicChange(_shape(reply.topic), _shape(await _update(form, dry_run=True)))
+    remarks = [*await _deletions(visit, reply, change), *change.final_steps()]
+    warnings = [*slips_of(f"Topic {reply.topic.name}", form.changes(), labels=form.labels), *change.warnings()]
+    return form.second_step(remarks, warnings, is_destructive=bool(change.final_steps()))
 
 
 async def _apply_settings(visit: Visit) -> Done:
-    topic = await _update(visit, (await get_topic(visit)).topic, dry_run=False)
-    return Done(url("topic", name=topic.name), "The settings are in force.")
+    form = _settings_form(visit, (await get_topic(visit)).topic)
+    await _update(form, dry_run=False)
+    return Done(form.back, "The settings are in force.")
 
 
 async def _ask_pause(paused: bool, visit: Visit) -> Prompt:
@@ -208,16 +246,19 @@ async def _pause(paused: bool, visit: Visit) -> Done:
 
 
 async def _ask_delete(visit: Visit) -> Prompt:
-    topic = (await get_topic(visit)).topic
-    totals = _totals(topic.queues)
+    reply = await get_topic(visit)
+    topic, totals = reply.topic, _totals(reply.topic.queues)
     messages = counted(totals.messages + totals.delayed + totals.held, "message")
+    queues = counted(len(topic.queue_shards), "queue")
     plan = [
-        f"{messages} in {counted(len(topic.queue_shards), 'queue')} will be deleted for good.",
+        f"{'At least ' if reply.missing_shards else ''}{messages} in {queues} will be deleted for good.",
+        "So will the messages that arrive until you confirm.",
         "Every group loses its position and its dead letters on this topic.",
     ]
     if totals.in_doubt:
-        plan.append(f"The deletion is rejected until {counted(totals.in_doubt, 'transaction')} in doubt are decided.")
-    return deletion_prompt(visit, "topic", topic.name, url("topic", name=topic.name), plan)
+        plan.append(f"The deletion is rejected while the topic has {counted(totals.in_doubt, 'transaction')} in doubt.")
+    # The id tells the topic from a later one of the same name.
+    return replace(deletion_prompt(visit, "topic", topic.name, url("topic", name=topic.name), plan), basis=topic.id)
 
 
 async def _delete(visit: Visit) -> Done:

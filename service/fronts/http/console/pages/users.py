@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 
 from tallymq._base.formats import counted
+from tallymq._shared.slips import futile_grant
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX
@@ -21,8 +23,10 @@ from tallymq.service.fronts.http.console.visit import (
     View,
     Visit,
     deletion_prompt,
+    invalid,
     url,
 )
+from tallymq.txn.metadata.access import KEYS_MAX
 
 USERS_AT_ONCE = 100
 _PERMISSIONS = {
@@ -68,10 +72,14 @@ async def _ask_create(_visit: Visit) -> Prompt:
     return Prompt("Create a user", "Create user", url("users"), plan, [field, _EXPIRY])
 
 
-async def _ask_add_key(visit: Visit) -> Prompt:
-    name = (await _get(visit)).name
+async def _ask_add_key(visit: Visit) -> Prompt | Done:
+    user = await _get(visit)
+    name, key_ids = user.name, [each.key_id for each in user.keys]
+    if len(key_ids) >= KEYS_MAX:
+        return Done(_address(visit), f"No key was added: {name} has {KEYS_MAX} already. Delete one first.", "warn")
     plan = ["The new key is shown once. To rotate keys, move the programs to it and then delete the old one."]
-    return Prompt(f"Add a key for {name}", "Add key", _address(visit), plan, [_EXPIRY], {"name": name})
+    # A form that has made its key no longer has its basis, so a reload makes no other, even on another server.
+    return Prompt(f"Add a key for {name}", "Add key", _address(visit), plan, [_EXPIRY], {"name": name}, basis=key_ids)
 
 
 async def _make_key(is_new_user: bool, visit: Visit) -> View:
@@ -86,9 +94,14 @@ async def _make_key(is_new_user: bool, visit: Visit) -> View:
     return View("new_key.html", {"name": name, "key": f"{key_id}:{secret}"})
 
 
-async def _ask_delete_key(visit: Visit) -> Prompt:
-    name, key_id = (await _get(visit)).name, visit.text("key")
-    plan = [f"Programs that use the key {key_id} of {name} are rejected at once, and their streams end."]
+async def _ask_delete_key(visit: Visit) -> Prompt | Done:
+    user, key_id = await _get(visit), visit.text("key")
+    if not any(each.key_id == key_id for each in user.keys):
+        return Done(_address(visit), f"Nothing was changed: {user.name} has no key {key_id}.", "warn")
+    plan = [
+        f"Programs that use the key {key_id} of {user.name} are rejected at once, and their streams end.",
+        "The key cannot be restored.",
+    ]
     if key_id == visit.principal.credential:
         plan.append("You are signed in with this key, and will be signed out.")
     hidden = visit.kept("name", "key")
@@ -107,9 +120,10 @@ def _grant(visit: Visit) -> pb.Grant:
 
 async def _ask_grant(visit: Visit) -> Prompt:
     name = (await _get(visit)).name
+    kinds = {kind: label for kind, label in _KINDS.items() if kind != "cluster" or visit.may("manage_access")}
     fields = (
         Field("permission", "Permission", choices=_PERMISSIONS),
-        Field("kind", "On", choices=_KINDS),
+        Field("kind", "On", choices=kinds),
         Field(
             "pattern",
             "Name",
@@ -120,14 +134,25 @@ async def _ask_grant(visit: Visit) -> Prompt:
 
 
 async def _add_grant(visit: Visit) -> Done:
-    await visit.admin.add_grants(pb.AddGrantsRequest(name=visit.text("name"), grants=[_grant(visit)]), visit.principal)
+    name, grant = visit.text("name"), _grant(visit)
+    if grant.pattern and (futile := futile_grant(name, grant.kind, grant.pattern)):
+        raise invalid(futile)
+    status = await visit.admin.get_auth_status(pb.GetAuthStatusRequest(), visit.principal)
+    user = (await visit.admin.add_grants(pb.AddGrantsRequest(name=name, grants=[grant]), visit.principal)).user
+    if user.suspended_time_ms:
+        return Done(_address(visit), "The grant is stored, but allows nothing while the user is suspended.", "warn")
+    if status.mode != pb.AUTH_MODE_ENFORCING:
+        return Done(_address(visit), "The grant is stored. Authorization is not enforced yet.")
     return Done(_address(visit), "The grant is in force.")
 
 
-async def _ask_revoke(visit: Visit) -> Prompt:
-    name, grant = (await _get(visit)).name, _grant(visit)
+async def _ask_revoke(visit: Visit) -> Prompt | Done:
+    user, grant = await _get(visit), _grant(visit)
+    name = user.name
+    if grant not in user.grants:
+        return Done(_address(visit), f"Nothing was changed: {name} has no such grant.", "warn")
     resource = f"{grant.kind.replace('_', ' ')} {grant.pattern}".strip()
-    plan = [f"{name} loses {grant.permission} on {resource}. Streams that depend on it end."]
+    plan = [f"{name} loses the grant to {grant.permission} on {resource}. Streams that no other grant allows end."]
     hidden = visit.kept("name", "permission", "kind", "pattern")
     return Prompt("Revoke a grant", "Revoke", _address(visit), plan, hidden=hidden, is_destructive=True)
 
@@ -168,10 +193,10 @@ async def _resume(visit: Visit) -> Done:
 async def _ask_delete(visit: Visit) -> Prompt:
     user = await _get(visit)
     plan = [
-        f"{counted(len(user.keys), 'access key')} and {counted(len(user.grants), 'grant')} will be deleted.",
+        f"{counted(len(user.keys), 'access key')} and {counted(len(user.grants), 'grant')} will be deleted for good.",
         "Programs that use them are rejected at once, and the user's webhooks and mirrors stop.",
     ]
-    return deletion_prompt(visit, "user", user.name, _address(visit), plan)
+    return replace(deletion_prompt(visit, "user", user.name, _address(visit), plan), basis=(user.created_time_ms, plan))
 
 
 async def _delete(visit: Visit) -> Done:
