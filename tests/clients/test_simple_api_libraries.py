@@ -1,4 +1,4 @@
-"""The libraries that give each call a request id use added shards and batches, also if a reply is lost."""
+"""The libraries on the simple API use added shards and batches, also if a reply is lost, and refuse an old server."""
 
 import itertools
 import re
@@ -8,6 +8,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq.proto import broker_pb2_grpc
+from tests.compatibility.releases import VERSION_0_4, export
 from tests.conformance.broker import Broker, label_of
 from tests.conformance.database import DIALECTS, Database
 from tests.conformance.faults import Link
@@ -120,3 +121,17 @@ def test_concurrent_publishes_are_stored_once(rig):
     rig.wait_for("a lost reply", lambda: publish_together() or proxy.accepted >= 2)
     assert len(committed) == next(numbers) // 8 * 6
     assert sorted(map(label_of, broker.stored("clicks"))) == sorted(committed)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+def test_a_server_that_would_ignore_the_database_is_refused(rig, tmp_path):
+    with Cluster.create(tmp_path / "old", 1) as old:
+        old.nodes[0].environment = export(VERSION_0_4, tmp_path / "release")
+        old.start()
+        old.create_topic("clicks")
+        rig.start(topic="", node=old.addresses)
+        sender = rig.program.begin("click")
+        assert "Upgrade the servers first" in sender.run("publish", topic="clicks", key="k", label=sender.label)
+        sender.send("return")
+        assert sender.outcome() != "committed"
