@@ -245,7 +245,7 @@ class Routes:
             except (ClosedError, ConfigurationError):
                 raise
             except TallyError as error:
-                if error.name == UNAUTHENTICATED or self.rejection_since(began):
+                if error.name in (UNAUTHENTICATED, Error.UPGRADE_UNFINISHED) or self.rejection_since(began):
                     raise
                 problem = error
             if topic in self.topics:

@@ -17,7 +17,7 @@ from tallymq.admin.cluster import ClusterOperations
 from tallymq.admin.connections import ConnectionOperations
 from tallymq.admin.departures import DepartureOperations
 from tallymq.admin.erasure import ErasureOperations
-from tallymq.admin.groups import EXPIRES_AFTER_MS_MIN, FOREVER_MS, GroupOperations, UnknownGroup
+from tallymq.admin.groups import GroupOperations
 from tallymq.admin.inboxes import InboxOperations
 from tallymq.admin.membership import MembershipOperations
 from tallymq.admin.messages import MessageOperations
@@ -26,14 +26,11 @@ from tallymq.admin.mqtt import MqttOperations
 from tallymq.admin.purges import PurgeOperations
 from tallymq.admin.starts import StartOperations
 from tallymq.admin.tenants import TenantOperations
-from tallymq.admin.topics import IGNORED, TopicOperations
+from tallymq.admin.topics import TopicOperations
 from tallymq.admin.traces import TraceOperations
 from tallymq.admin.transactions import TransactionOperations
 from tallymq.admin.unfinished import UnfinishedOperations
 from tallymq.admin.webhooks import WebhookOperations
-
-# The constants and UnknownGroup were released under this module's path.
-__all__ = ["EXPIRES_AFTER_MS_MIN", "FOREVER_MS", "IGNORED", "Admin", "AsyncAdmin", "Operations", "UnknownGroup"]
 
 
 class Operations(

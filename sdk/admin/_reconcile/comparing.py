@@ -24,6 +24,7 @@ from tallymq._db.steps import Rows, Statement, text
 from tallymq._db.visibility import require_unfiltered
 from tallymq._inbox.sql import pruning
 from tallymq._pruning.pruning import END, Call
+from tallymq._transport.errors import too_old
 from tallymq.admin._reconcile import ledger
 from tallymq.admin._reconcile.sent import sent_keys
 from tallymq.admin._reconcile.tasks import is_task_queue, read_tasks
@@ -94,6 +95,8 @@ class Comparison:
         await self._inbox.run(lambda dialect: require_unfiltered(dialect, "tallymq_inbox"))
         for queue in range(len(self._topic.queue_shards)):
             state = await self._scan(queue, END)
+            if self._request.skip_held and not state.holds_repairs:
+                raise too_old("A node would ignore skip_held. Nothing was repaired.")
             self._total += max(state.stop_offset - state.first_offset, 0)
         self._has_tasks = await is_task_queue(self._call, group, self._topic)
         await self._read_sent(is_late=False)

@@ -227,9 +227,9 @@ async def test_a_server_that_is_too_old_is_refused_by_name() -> None:
             reply.ClearField("node")
             return reply
 
-    async with serving(TooOld("a:1", "b:1")) as at, AsyncTally(f"tally://{at}") as tally:
+    async with serving(TooOld("a:1", "b:1")) as at, AsyncTally(f"tally://{at}", timeout_s=600) as tally:
         with pytest.raises(Refused, match=f"{at} is too old") as refused:
-            await tally.publish("t", b"")
+            await asyncio.wait_for(tally.publish("t", b""), 60)
     assert refused.value.name == "UPGRADE_UNFINISHED"
     assert "Upgrade all nodes and gateways first" in refused.value.hint
 
