@@ -36,7 +36,7 @@ def contents(report: admin.NodeReport) -> str:
 
 def space_advice(report: admin.NodeReport) -> str:
     """Return what to do about a disk that is full, or nearly so."""
-    # An older node may list no topic only because its release cannot.
+    # A caller without a grant gets neither the topics nor the size of the state.
     knows_topics = bool(report.largest_topics) or report.HasField("state_bytes")
     has_large_topic = any(_is_large(each, report) for each in report.largest_topics)
     return NO_LARGE_TOPIC if knows_topics and not has_large_topic else FREE_SPACE
