@@ -69,17 +69,21 @@ class DeadLetterAdmin:
             await self._mark_overtaken(shard, page, selection)
         return page.listed()
 
-    async def remove(
-        self, principal: Principal, selection: Selection, *, redrive: bool, dry_run: bool, keep_order: bool = False
-    ) -> Handled:
-        """Redrive a page of dead letters atomically, or else delete it.
+    async def redrive_in_order(self, principal: Principal, selection: Selection, *, dry_run: bool) -> Handled:
+        """Redrive a page of dead letters. On a key-ordered topic, leave those that may be overtaken.
 
-        With `keep_order`, a redrive on a key-ordered topic leaves those that may be overtaken.
+        This is an operation of its own because a leader of the last release would ignore a new argument of `remove`.
         """
+        check_selection(selection)
+        await self._cluster.wait_for_topic(selection.topic)
+        if self._cluster.topic(selection.topic).ordered_by_key:
+            return await self.redrive_unless_overtaken(principal, selection, dry_run=dry_run)
+        return await self.remove(principal, selection, redrive=True, dry_run=dry_run)
+
+    async def remove(self, principal: Principal, selection: Selection, *, redrive: bool, dry_run: bool) -> Handled:
+        """Redrive a page of dead letters atomically, or else delete it."""
         shard, page = await self._select(selection, for_redrive=redrive)
         is_ordered = self._cluster.topic(selection.topic).ordered_by_key
-        if redrive and keep_order and is_ordered:
-            return await self._redrive_unless_overtaken(shard, page, selection, dry_run=dry_run)
         time_ms = shard.clock_ms
         if redrive and not dry_run and is_ordered:
             # Dead letters are stored without their key hashes.
@@ -95,11 +99,6 @@ class DeadLetterAdmin:
     async def redrive_unless_overtaken(self, principal: Principal, selection: Selection, *, dry_run: bool) -> Handled:
         """Redrive those dead letters of a page that are known not to be overtaken."""
         shard, page = await self._select(selection, for_redrive=True)
-        return await self._redrive_unless_overtaken(shard, page, selection, dry_run=dry_run)
-
-    async def _redrive_unless_overtaken(
-        self, shard: Shard, page: Page, selection: Selection, *, dry_run: bool
-    ) -> Handled:
         time_ms = shard.clock_ms
         await self._read_records(shard, page)
         page.leave_out_overtaken(await self._mark_overtaken(shard, page, selection))
