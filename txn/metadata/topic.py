@@ -18,7 +18,7 @@ from tallymq.txn.model.commands import ConfirmDelete, CreateTopic, DeleteTopic, 
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection, TopicCreated
 from tallymq.txn.model.state import TopicState
-from tallymq.txn.model.types import TopicOptions
+from tallymq.txn.model.types import CREATION_TIMES_VERSION, TopicOptions
 
 Topic = TypeVar("Topic", TopicState, TopicInfo)
 
@@ -49,6 +49,7 @@ def create(draft: Draft, command: CreateTopic) -> TopicCreated | Rejection:
             command.retention_bytes,
             ordered_by_key=command.ordered_by_key,
             options=command.options,
+            created_ms=draft.stamped_ms if draft.machine_version() >= CREATION_TIMES_VERSION else 0,
         ),
     )
     draft.metadata_changed()

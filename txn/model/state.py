@@ -92,6 +92,8 @@ class TopicState(Struct, frozen=True):
     ordered_by_key: bool = False
     options: TopicOptions = NO_OPTIONS
     earlier_counts: tuple[int, ...] = ()
+    created_ms: int = 0
+    """0 if it was created before `CREATION_TIMES_VERSION`, or rebuilt from its queues."""
 
 
 class GroupState(Struct, frozen=True):

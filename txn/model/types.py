@@ -36,7 +36,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   stays in its tenant's usage when the time steps back.
 - 19: a group can leave a topic.
 - 20: a group stores who set its filter, and a deleted group leaves the mirrors that follow it. A group can start
-  where another stands, and a replay epoch can end before the queue does.
+  where another stands, and a replay epoch can end before the queue does. A topic stores when it was created.
 """
 MACHINE_VERSION_MIN = 19
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -56,6 +56,7 @@ TURNS_VERSION = 18
 DEPARTURES_VERSION = 19
 FILTER_SETTERS_VERSION = 20
 GROUP_STARTS_VERSION = 20
+CREATION_TIMES_VERSION = 20
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -9,7 +9,7 @@ The leader of shard 0 holds the `store`, which the sessions reach through `calls
 messages. It runs the `keeper`, deletes the `leftovers` of deleted users, and serves operators through `admin`.
 """
 
-from tallymq.service.config.settings import Address
+from tallymq.service.config.settings import Address, ServerSettings
 from tallymq.service.features.interface import Feature, FeatureSetting
 from tallymq.txn.model import keys
 
@@ -32,3 +32,9 @@ FEATURE = Feature(
     front_setting=LISTEN,
     connections_setting=CONNECTIONS_MAX,
 )
+
+
+def catch_all_of(settings: ServerSettings) -> str:
+    """Return the name of the catch-all topic, or "" if that is turned off."""
+    name = CATCH_ALL.of(settings)
+    return "" if name == "none" else name

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from functools import partial
 
 from msgspec import msgpack
@@ -36,7 +36,8 @@ class Catalog:
         self._core = core
         self._tokens = Tokens(core.cluster_name)
         self._cache: dict[_Question, Topics] = {}
-        self._levels: dict[str, frozenset[str]] = {}
+        self._levels: dict[str, Mapping[str, int]] = {}
+        self._topic_id_next = 0
         self._level_lookups = Coalescer(self._look_up_levels)
         self._lookups = Coalescer(self._look_up)
         self._ends = Coalescer(self._find_end)
@@ -55,21 +56,31 @@ class Catalog:
         """Return the topics whose messages may match a filter."""
         return await self._topics((principal, first_level(pattern), False))
 
-    async def levels(self, principal: Principal) -> frozenset[str]:
-        """Return the first levels that name a topic of a principal's tenant, whether or not it may use them."""
+    async def levels(self, principal: Principal) -> Mapping[str, int]:
+        """Return the first levels that name a topic of a principal's tenant, whether or not it may use them.
+
+        Each has the time until which the catch-all took its messages. They include all that `topics_for` has returned.
+        """
         cache, tenant = self._levels, tenant_subject(principal.name)
         if (found := cache.get(tenant)) is None:
             found = cache[tenant] = (await self._level_lookups.submit(from_any_host(principal), None))[0]
         return found
 
-    async def _look_up_levels(self, principal: Principal, _callers: list[None]) -> frozenset[str]:
-        return frozenset(await on_store(self._core, MqttStore.find_levels, principal))
+    async def _look_up_levels(self, principal: Principal, _callers: list[None]) -> Mapping[str, int]:
+        with ignoring(Error.UPGRADE_UNFINISHED):
+            return await on_store(self._core, MqttStore.find_handovers, principal)
+        # While the leader is of the last release, no topic has the time of its creation.
+        return dict.fromkeys(await on_store(self._core, MqttStore.find_levels, principal), 0)
 
     async def _topics(self, question: _Question) -> Topics:
         # Only answers are shared between hosts, so that the audit log has the address of each denied client.
         cache, key = self._cache, (from_any_host(question[0]), *question[1:])
         if (found := cache.get(key)) is None:
             found, _ = await self._lookups.submit(question, None)
+            if found.id_next != self._topic_id_next:
+                # The news of a new topic may still be on its way.
+                self._topic_id_next = found.id_next
+                self._levels = {}
             if len(cache) >= CACHED_MAX:
                 cache.clear()
             cache[key] = found

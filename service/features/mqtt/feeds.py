@@ -55,6 +55,8 @@ class Reader:
     start: Position
     subscriptions: list[Subscription]
     scan: _Scan | None = None
+    followers: list[Reader] = field(default_factory=list)
+    """Readers of other topics that are added once this one has reached the end of its topic."""
 
     @property
     def position(self) -> Position:
@@ -130,16 +132,22 @@ class Feeds:
         feed = self._feeds.setdefault(key, _Feed(reader.topic, *key))
         if scan := feed.scan_for(reader.start):
             scan.add(reader)
+            self._add_followers(reader)
         else:
             feed.waiting[reader] = None
             self._start_scan(feed)
 
     def remove(self, reader: Reader) -> None:
         """Offer a reader nothing more. It keeps its position."""
+        reader.followers.clear()
         if reader.scan is not None:
             reader.scan.remove(reader)
         elif feed := self._feeds.get((reader.start.topic_id, reader.start.epoch)):
             feed.waiting.pop(reader, None)
+
+    def _add_followers(self, reader: Reader) -> None:
+        while reader.followers:
+            self.add(reader.followers.pop())
 
     def _start_scan(self, feed: _Feed) -> None:
         if feed.waiting and len(feed.scans) < SCANS_MAX:
@@ -176,11 +184,16 @@ class Feeds:
             for stored in self._catalog.stored_in(delivered, feed.topic_id):
                 scan.offer(stored)
                 await self._slice.pause()
+        was_at_end = scan.is_at_end
         scan.position, scan.is_at_end = after, not page.more
         if other := feed.scan_for(after, other_than=scan):
             for reader in list(scan.readers):
                 scan.remove(reader)
                 other.add(reader)
+                self._add_followers(reader)
+        elif scan.is_at_end and not was_at_end:
+            for reader in scan.readers:
+                self._add_followers(reader)
 
     async def _read(self, feed: _Feed, scan: _Scan) -> Page | None:
         """Read on behalf of any reader. The hub authorizes all of them again whenever grants change."""

@@ -133,7 +133,8 @@ class MqttKeeper:
             stored = msgpack.decode(pending.will, type=StoredWill)
             message = msgpack.decode(stored.will.message, type=Publication)
             principal = self._store.publisher_of(stored, message.name)
-            await self._publisher.publish_once(principal, stored.will.topic, message, key.hex())
+            topic = self._store.topic_of(stored.will, message.name)
+            await self._publisher.publish_once(principal, topic, message, key.hex())
         except DecodeError:
             log.warning("dropped an unreadable will")
         except Refused as refused:

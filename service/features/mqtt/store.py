@@ -22,11 +22,13 @@ from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks
+from tallymq.service.features.mqtt.names import first_level
 from tallymq.service.features.mqtt.reservations import Reservations
 from tallymq.txn.consumption.group_options import options_of
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model import keys
 from tallymq.txn.model.access import Grant
+from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import (
     CloseMqttSession,
     Command,
@@ -37,7 +39,7 @@ from tallymq.txn.model.commands import (
 )
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import MqttSessionOpened, Rejection, Result
-from tallymq.txn.model.state import Mark
+from tallymq.txn.model.state import Mark, TopicState
 from tallymq.txn.model.types import GroupOptions
 from tallymq.txn.mqtt import layout, retained, sessions
 from tallymq.txn.queries import lookup
@@ -52,6 +54,9 @@ WILL_WAIT_S = 1.5
 PAGE_MESSAGES_MAX = 32
 SESSION_EXPIRY_S_MAX = 30 * 86_400
 GROUP_EXPIRY_S_MIN = 3_600
+HANDOVER_MS = 60_000
+"""How long after a topic's creation a message of its name may still reach the catch-all. A server that is cut off from
+this leader misses the topic for 30 s, and its last publishes may then wait for a quota and an election."""
 
 
 class Will(Struct, frozen=True):
@@ -99,13 +104,14 @@ class News(Struct, frozen=True):
 class MqttStore:
     """Sessions, retained messages and the mapping of topics. Every call raises Refused NOT_LEADER on other nodes."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer, draining: Draining) -> None:
+    def __init__(self, cluster: Cluster, authorizer: Authorizer, draining: Draining, catch_all: str) -> None:
         self.seen_s: dict[int, float] = {}
         """When each server with sessions last showed a sign of life, in monotonic time."""
         self.on_change: Callable[[], None] = lambda: None
         self._cluster = cluster
         self._authorizer = authorizer
         self._draining = draining
+        self._catch_all = catch_all
         self._revision = 0
         self._groups_lock = asyncio.Lock()
         self._polls = WeakValueDictionary[int, asyncio.Event]()
@@ -133,7 +139,10 @@ class MqttStore:
         self._wills_published = asyncio.Event()
 
     async def find_topics(self, principal: Principal, name: str | None, catch_all: str, to_publish: bool) -> Topics:
-        """Return the topic `name`, or else the catch-all, or else none. For None, all that the caller may use."""
+        """Return the topic `name`, or else the catch-all, or else none. For None, all that the caller may use.
+
+        A subscriber also gets the catch-all if that may have earlier messages of the name.
+        """
         id_next = (await self._read()).counts().topic_id_next
         action = Action.PUBLISH if to_publish else Action.CONSUME
         if name is not None:
@@ -142,7 +151,11 @@ class MqttStore:
             # A caller that may use neither is denied the named topic, and so does not learn whether that exists.
             is_hidden = not any(self._authorizer.allows(principal, action, each) for each in (used, named))
             self._authorizer.authorize(principal, action, named if is_hidden else used)
-            return Topics({topic.name: topic.topic_id} if topic else {}, id_next)
+            found = [topic] if topic else []
+            earlier = self._earlier_catch_all(name) if catch_all and not to_publish else None
+            if earlier and self._authorizer.allows(principal, action, Resource("topic", earlier.name)):
+                found.insert(0, earlier)
+            return Topics({each.name: each.topic_id for each in found}, id_next)
         tenant = tenant_subject(principal.name)
         ids = {
             each.name: each.topic_id
@@ -167,6 +180,19 @@ class MqttStore:
         id_next, tenant = (await self._read()).counts().topic_id_next, tenant_subject(principal.name)
         names = [each.name for each in lookup.topics(self._cluster.metadata.view, tenant, id_next)]
         return [name.removeprefix(tenant) for name in names if tenant_subject(name) == tenant]
+
+    async def find_handovers(self, principal: Principal) -> dict[str, int]:
+        """For each level of `find_levels`, return until when the catch-all took its messages, or 0 for never."""
+        tenant = tenant_subject(principal.name)
+        return {
+            level: self._created_ms(tenant + level) + HANDOVER_MS if self._earlier_catch_all(tenant + level) else 0
+            for level in await self.find_levels(principal)
+        }
+
+    def topic_of(self, will: Will, name: str) -> str:
+        """Return the topic for a will to an MQTT topic, which may have been created since the client connected."""
+        named = tenant_subject(will.topic) + first_level(name)
+        return named if self._cluster.find_topic(named) else will.topic
 
     def publisher_of(self, stored: StoredWill, name: str) -> Principal:
         """Return who publishes a will to an MQTT topic, by the grants as they are now. Raises Refused."""
@@ -266,6 +292,9 @@ class MqttStore:
         """After a publish: retain its message, whatever the quota says by now."""
         _check_retained(command.topic, command.name, len(command.message), command.expiry_ms)
         await self._propose(command)
+        earlier = self._earlier_catch_all(command.topic)
+        if earlier and retained.find(reading(self._cluster.metadata.view), earlier.topic_id, command.name):
+            await self._propose(RetainMqttMessage(earlier.name, command.name, b"", 0))
         self._reservations.end(command.topic, token)
 
     async def cancel_retained(self, principal: Principal, topic: str, token: int) -> None:
@@ -291,6 +320,17 @@ class MqttStore:
         """Answer the poll of a server, because one of its connections has lost its session."""
         if news := self._polls.get(server):
             news.set()
+
+    def _earlier_catch_all(self, name: str) -> TopicInfo | None:
+        """Return the catch-all if it took the messages of a topic's name until that topic was created."""
+        catch_all = self._cluster.find_topic(tenant_subject(name) + self._catch_all)
+        topic = catch_all and self._cluster.find_topic(name)
+        is_earlier = catch_all and topic and catch_all.topic_id < topic.topic_id
+        return catch_all if is_earlier and self._created_ms(name) else None
+
+    def _created_ms(self, name: str) -> int:
+        state = reading(self._cluster.metadata.view).get(keys.topic_key(name), TopicState)
+        return state.created_ms if state else 0
 
     def _is_full(self, name: str, principal: Principal) -> bool:
         return self._cluster.charges is not None and bool(self._cluster.charges.full(name, principal.name))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple
@@ -79,8 +79,8 @@ class Subscriptions:
         self._retained_due: dict[str, None] = {}
         """The filters whose retained messages have yet to be queued."""
         self._is_sending_retained = False
-        self._levels: frozenset[str] = frozenset()
-        """The first levels that name a topic. Only filters that begin with a wildcard need them."""
+        self._levels: Mapping[str, int] = {}
+        """As from `Catalog.levels`. Only a filter that begins with a wildcard, or covers two topics, needs them."""
 
     @property
     def principal(self) -> Principal:
@@ -169,12 +169,8 @@ class Subscriptions:
     def offer(self, stored: Stored, matching: list[Subscription]) -> None:
         """Queue a message once, at the highest QoS of the matching subscriptions."""
         is_own = stored.message.headers.get(CLIENT_ID) == self._login.client_id
-        wanting = [
-            each.options
-            for each in matching
-            if not (is_own and each.options.no_local) and not self._is_shadowed(each, stored)
-        ]
-        if not wanting:
+        wanting = [each.options for each in matching if not (is_own and each.options.no_local)]
+        if not wanting or self._is_shadowed(stored):
             return
         delivery = _delivery(stored, wanting)
         # QoS 0 progress is not saved, so an earlier connection may have sent the message.
@@ -183,22 +179,21 @@ class Subscriptions:
             if self._outbox.is_full:
                 self._pause_during(self._outbox.emptied)
 
-    def _is_shadowed(self, subscription: Subscription, stored: Stored) -> bool:
+    def _is_shadowed(self, stored: Stored) -> bool:
         """Return whether a message of the catch-all topic would pass for one of another topic, or of the server."""
         name, topic = stored.message.name, stored.place.topic
         if name.startswith("$"):
             return True
-        if not self._levels and len(subscription.starts) == 1:
-            return False
         level = first_level(name)
-        named = tenant_subject(topic) + level
-        return named != topic and (level in self._levels or named in subscription.starts)
+        if level not in self._levels or tenant_subject(topic) + level == topic:
+            return False
+        return stored.time_ms > self._levels[level]
 
     async def _topics_for(self, pattern: str) -> Topics:
         """Authorize a filter, and return its topics."""
         catalog = self._services.catalog
         topics = await catalog.topics_for(self._access.to_consume(pattern), pattern)
-        if self._levels or first_level(pattern) in WILDCARDS:
+        if self._levels or len(topics.ids) > 1 or first_level(pattern) in WILDCARDS:
             self._levels = await catalog.levels(self._access.principal)
         return topics
 
@@ -242,8 +237,8 @@ class Subscriptions:
                 elif (each, topic) in members:
                     self._members[each, topic] = members.pop((each, topic))
                 elif self._is_running:
-                    deliver, is_shadowed = partial(self._offer_shared, each.options), partial(self._is_shadowed, each)
-                    self._members[each, topic] = self._tasks.start(self._member(text, topic).run(deliver, is_shadowed))
+                    work = self._member(text, topic).run(partial(self._offer_shared, each.options), self._is_shadowed)
+                    self._members[each, topic] = self._tasks.start(work)
         for unused in members.values():
             unused.cancel()
         self._readers = {topic: self._reader(topic, subscriptions) for topic, subscriptions in by_topic.items()}
@@ -267,7 +262,7 @@ class Subscriptions:
             subscription = self.by_filter[text]
             for topic in subscription.starts:
                 async for stored in self._services.catalog.retained(self.principal, topic, text):
-                    if text in self.by_filter and not self._is_shadowed(subscription, stored):
+                    if text in self.by_filter and not self._is_shadowed(stored):
                         self._outbox.add(_delivery(stored, [subscription.options]), stored)
                     if self._outbox.is_full:
                         await self._outbox.emptied()
@@ -288,7 +283,18 @@ class Subscriptions:
 
     def _resume(self) -> None:
         self._pauses -= 1
-        for reader in () if self._pauses else self._readers.values():
+        if self._pauses:
+            return
+        tenant = tenant_subject(self.principal.name)
+        catch_all = self._readers.get(tenant + self._services.catalog.catch_all)
+        ready = []
+        for reader in self._readers.values():
+            # A name's messages in the catch-all come before the first of its own topic.
+            if catch_all and self._levels.get(reader.topic.removeprefix(tenant)) and not any(reader.start.offsets):
+                catch_all.followers.append(reader)
+            else:
+                ready.append(reader)
+        for reader in ready:
             self._services.feeds.add(reader)
 
 

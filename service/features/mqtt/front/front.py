@@ -18,7 +18,7 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.core.tasks import Tasks, wait_up_to
-from tallymq.service.features.mqtt import CATCH_ALL, CONNECTIONS_MAX, LISTEN
+from tallymq.service.features.mqtt import CONNECTIONS_MAX, LISTEN, catch_all_of
 from tallymq.service.features.mqtt.front.connection import CONNECT_S, Connection
 from tallymq.service.features.mqtt.front.packets import PACKET_BYTES_MAX
 from tallymq.service.features.mqtt.front.reasons import Reason, Violation
@@ -28,7 +28,6 @@ from tallymq.service.fronts.http.front import ServeWebSocket
 from tallymq.service.fronts.listener import Listener
 from tallymq.service.fronts.listening import certified_caller
 
-NO_CATCH_ALL = "none"
 POOL = "mqtt_connections"
 
 log = structlog.get_logger("tallymq.service.features.mqtt.front")
@@ -49,8 +48,7 @@ class MqttFront:
 
     async def start(self, core: Core, /) -> None:
         """Serve clients."""
-        catch_all = CATCH_ALL.of(self._settings)
-        self._hub = Hub(core, "" if catch_all == NO_CATCH_ALL else catch_all)
+        self._hub = Hub(core, catch_all_of(self._settings))
         if (most := self._listener.connections_max) > (limit := CONNECTIONS_MAX.of(self._settings)):
             core.pools.get(POOL, limit, "MQTT connections", Error.TOO_MANY_STREAMS)
         else:

@@ -16,7 +16,8 @@ from tallymq.service.core.admin.groups import readers
 from tallymq.service.core.consume import consumers
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
-from tallymq.service.features.mqtt import hub, keeper, leftovers, outbox, publisher
+from tallymq.service.core.upgrade import require_version
+from tallymq.service.features.mqtt import feeds, hub, keeper, leftovers, outbox, publisher, store
 from tallymq.service.features.mqtt.front import connection, front
 from tallymq.service.features.mqtt.front.packets import Kind
 from tallymq.service.features.mqtt.front.reasons import Reason
@@ -29,7 +30,7 @@ from tallymq.txn.model.access import Grant
 from tallymq.txn.model.commands import CloseMqttSession, DropMqttServer, SaveMqttSession, UpdateGroup
 from tallymq.txn.model.draft import decode
 from tallymq.txn.model.keys import GROUPS, MQTT
-from tallymq.txn.model.types import GroupOptions
+from tallymq.txn.model.types import CREATION_TIMES_VERSION, GroupOptions
 from tallymq.txn.mqtt import layout
 from tallymq.txn.queries import lookup
 from tests.service.features.mqtt.raw import SECONDS, connect_packet, publish_packet, subscribe_packet
@@ -233,7 +234,7 @@ async def test_4_8_2_a_leaving_member_gives_its_messages_to_another(world):
 
 async def test_subscriptions_follow_topics_that_are_created_and_deleted(world):
     listeners = [await world.subscriber("new/a"), await world.subscriber("#"), await world.subscriber("new/#", at=1)]
-    # A catch-all would acknowledge a message that the new topic then hides.
+    # There is no catch-all.
     for at in (0, 1):
         assert await (await world.connect(at=at)).publish("new/a") == Reason.TOPIC_NAME_INVALID
     for payload in (b"first", b"second"):
@@ -333,11 +334,16 @@ async def test_a_denial_does_not_tell_whether_a_topic_exists(world):
     assert all(b"ann lacks" in each for each in denials[0])
 
 
+async def create_catch_all(world):
+    await require_version(world.node.parts.cluster, world.metadata, CREATION_TIMES_VERSION)
+    await world.admin.topics.create_topic(SYSTEM, "mqtt", 1)
+
+
 @pytest.mark.parametrize("share", ["", "$share/g/"])
 @pytest.mark.parametrize("readable", ["*", "mqtt"])
 async def test_a_message_of_the_catch_all_passes_for_none_of_another_topic_or_of_the_server(world, share, readable):
     await world.enforce()
-    await world.admin.topics.create_topic(SYSTEM, "mqtt", 1)
+    await create_catch_all(world)
     client = await world.subscriber(
         f"{share}+/door", key=await world.user("ann", f"consume topic {readable}", "consume consumer_group *")
     )
@@ -345,6 +351,39 @@ async def test_a_message_of_the_catch_all_passes_for_none_of_another_topic_or_of
     for name in ("t/door", "$SYS/door", "garage/door", "garage/door"):
         await world.core.simple.send(SYSTEM, [Message("mqtt", name.encode(), name)])
     assert await client.payloads(2) == [b"garage/door"] * 2
+
+
+@pytest.mark.parametrize("pattern", ["home/lamp", "+/lamp", "$share/g/home/lamp"])
+async def test_a_new_topic_hides_no_message_that_the_catch_all_has_acknowledged(world, monkeypatch, pattern):
+    monkeypatch.setattr(feeds, "PAGE_RECORDS_MAX", 1)
+    await create_catch_all(world)
+    await (await world.subscriber(pattern, "lamp", expiry_s=600)).leave()
+    sender = await world.connect()
+    payloads = [b"%d" % each for each in range(6)]
+    for each in payloads[:-1]:
+        assert await sender.publish("home/lamp", each) == 0
+    await world.admin.topics.create_topic(SYSTEM, "home")
+    await world.send("home/lamp", payloads[-1])
+    got = await (await world.connect("lamp", expiry_s=600)).payloads(6)
+    assert (sorted(got) if "$share" in pattern else got) == payloads
+
+
+async def test_retained_messages_and_wills_of_the_catch_all_outlast_the_creation_of_their_topic(world, monkeypatch):
+    monkeypatch.setattr(store, "HANDOVER_MS", 0)
+    await create_catch_all(world)
+    device = await world.connect("device", will="home/gone")
+    for name in ("deleted", "kept", "replaced"):
+        assert await device.publish(f"home/{name}", name.encode(), retain=True) == 0
+    await world.admin.topics.create_topic(SYSTEM, "home")
+    sender = await world.connect(at=1)
+    assert await sender.publish("home/deleted", b"", retain=True) == 0
+    assert await sender.publish("home/replaced", b"new", retain=True) == 0
+    listener = await world.subscriber("home/#")
+    assert await listener.payloads(2) == [b"kept", b"new"]
+
+    await world.core.simple.send(SYSTEM, [Message("mqtt", b"forged", "home/door")])
+    device.close()
+    assert await listener.payloads(1) == [b"device"]
 
 
 @pytest.mark.parametrize("level", ["t", "home"])

@@ -62,18 +62,19 @@ async def test_a_message_that_cannot_be_retained_is_not_published(world, monkeyp
 async def test_a_subscriber_between_the_publish_and_its_retained_copy_gets_the_copy(world, monkeypatch):
     sender, is_published, goes_on = await world.connect(), asyncio.Event(), asyncio.Event()
     await sender.publish("t/a", b"earlier", retain=True)
-    confirm, wait = publisher.Publisher._confirm, world.store._reservations.wait
+    on_store, wait = publisher.on_store, world.store._reservations.wait
 
-    async def held(*arguments):
-        is_published.set()
-        await goes_on.wait()
-        await confirm(*arguments)
+    async def held(core, operation, *arguments):
+        if operation is MqttStore.confirm_retained:
+            is_published.set()
+            await goes_on.wait()
+        return await on_store(core, operation, *arguments)
 
     async def read(*arguments):
         asyncio.get_running_loop().call_later(0.05, goes_on.set)
         await wait(*arguments)
 
-    monkeypatch.setattr(publisher.Publisher, "_confirm", held)
+    monkeypatch.setattr(publisher, "on_store", held)
     monkeypatch.setattr(world.store._reservations, "wait", read)
     sender.send(publish_packet("t/a", b"new", retain=True))
     await is_published.wait()
@@ -90,7 +91,7 @@ async def test_a_new_leader_holds_reads_for_the_publishes_that_its_predecessor_k
         host.lead(0, "other")
         host.lead(0, host.node)
     else:
-        store = MqttStore(store._cluster, store._authorizer, store._draining)
+        store = MqttStore(store._cluster, store._authorizer, store._draining, "")
     world.metadata.voters = voters
     read = asyncio.create_task(store.read_retained(SYSTEM, "t", "", "", 1))
     assert not (await asyncio.wait([read], timeout=0.01))[0]
