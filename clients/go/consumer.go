@@ -71,7 +71,8 @@ type consumer struct {
 	handle   func(context.Context, *Delivery) error
 	id       uint64
 	log      *slog.Logger
-	gate     *gate // nil without a store
+	gate     *gate       // nil without a store
+	claim    *groupClaim // nil without a store
 	watchdog *watchdog
 
 	deadLetters minuteCounter
@@ -186,25 +187,32 @@ func (k *consumer) run(ctx context.Context, check *renameCheck) error {
 
 	var failure error
 	hasWorked := false
-	c.broker.onEachNode(stopping, k.subscribe, func(err *Error) {
+	receive := func(ctx context.Context) {
+		c.broker.onEachNode(ctx, k.subscribe, func(err *Error) {
+			k.mu.Lock()
+			defer k.mu.Unlock()
+			hasWorked = hasWorked || len(k.shards) > 0
+			switch {
+			case err.retryable:
+			case !hasWorked && (err.Name == "PERMISSION_DENIED" || err.Name == "CONSUMER_KIND_CONFLICT"):
+				failure = err
+				stop()
+			default:
+				k.refusedAt = time.Now()
+				k.refusal = err
+				k.logRarely(slog.LevelError, "tallymq: the subscription was refused, and will be tried again", err)
+			}
+		})
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		hasWorked = hasWorked || len(k.shards) > 0
-		switch {
-		case err.retryable:
-		case !hasWorked && (err.Name == "PERMISSION_DENIED" || err.Name == "CONSUMER_KIND_CONFLICT"):
-			failure = err
-			stop()
-		default:
-			k.refusedAt = time.Now()
-			k.refusal = err
-			k.logRarely(slog.LevelError, "tallymq: the subscription was refused, and will be tried again", err)
-		}
-	})
+		k.giveBackWaiting()
+	}
+	if k.claim == nil {
+		receive(stopping)
+	} else {
+		k.claim.whileAllowed(stopping, receive)
+	}
 
-	k.mu.Lock()
-	k.giveBackWaiting()
-	k.mu.Unlock()
 	grace := time.AfterFunc(c.config.Timeout, stopHandling)
 	k.workers.Wait()
 	grace.Stop()
@@ -413,7 +421,7 @@ func (k *consumer) confirmLease(w *work) error {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if w.isLost || w.run.isCancelled || k.stopping.Err() != nil {
+	if w.isLost || w.run.isCancelled || k.stopping.Err() != nil || k.claim.mustWait() {
 		return errGiveBack
 	}
 	return nil

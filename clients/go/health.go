@@ -22,8 +22,8 @@ type Health struct {
 	// out of the probe of a service that answers requests.
 	Ready bool
 	// Problems says what is wrong, and names the broker or the database if that is the cause. The log has the errors.
-	// A background loop that keeps failing, a refusal of checks, and messages whose rows another database session holds
-	// are problems that affect neither Live nor Ready.
+	// A background loop that keeps failing, a refusal of checks, messages whose rows another database session holds, and
+	// a group that is shared with another schema are problems that affect neither Live nor Ready.
 	Problems []string
 	// OldestHandler is nil if no handler runs. A slow handler affects neither Live nor Ready.
 	OldestHandler *RunningHandler
@@ -58,8 +58,8 @@ func (c *Client) Health() Health {
 	h.Ready = len(h.Problems) == 0
 	h.Problems = append(h.Problems, c.loops.problems(time.Now())...)
 	for part := range c.parts.Range {
-		if store, isStore := part.(interface{ blocks() []string }); isStore {
-			h.Problems = append(h.Problems, store.blocks()...)
+		if store, isStore := part.(interface{ notices() []string }); isStore {
+			h.Problems = append(h.Problems, store.notices()...)
 		}
 	}
 	for problem := range c.renameProblems.Range {
@@ -121,10 +121,15 @@ func (s *Store[Tx]) reportHealth(h *Health) {
 	}
 }
 
-// blocks returns a problem for each handler whose messages have long been blocked.
-func (s *Store[Tx]) blocks() (problems []string) {
+// notices returns a problem for each handler whose messages have long been blocked, or whose group has two databases.
+func (s *Store[Tx]) notices() (problems []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	for _, k := range s.consumers {
+		if problem := k.claim.problem(); problem != "" {
+			problems = append(problems, problem)
+		}
+	}
 	for _, in := range s.handlers {
 		if problem := in.blocked.problem(); problem != "" {
 			problems = append(problems, problem)
@@ -142,6 +147,9 @@ func (k *consumer) reportHealth(h *Health) {
 	defer k.mu.Unlock()
 	if k.awaited != "" {
 		h.add("%s waits for %s", name, k.awaited)
+	}
+	if k.claim.mustWait() {
+		h.add("%s", k.claim.problem())
 	}
 	if time.Since(k.refusedAt) < refusalKept {
 		h.add("the broker refuses the subscription of %s: %s", name, k.refusal.summary())

@@ -18,6 +18,7 @@ from tests.conformance.faults import Link
 from tests.conformance.network import forwarders, silent_nodes, silent_workers, thin_links
 from tests.conformance.production import (
     attempts,
+    copies,
     credentials,
     databases,
     flushes,
@@ -50,7 +51,7 @@ PRODUCTION_RULES = "docs/libraries.md"
 SCENARIOS = _scenarios_in(sending, receiving)
 PRODUCTION_SCENARIOS = _scenarios_in(
     lost_workers, lost_nodes, databases, outages, credentials, rejections, stops, handlers, runs, progress, sagas,
-    attempts, traces, payloads, renames, flushes, mistakes, partitions,
+    attempts, traces, payloads, renames, flushes, mistakes, partitions, copies,
 )  # fmt: skip
 INDEPENDENT_SCENARIOS = _scenarios_in(independent)
 NETWORK_SCENARIOS = _scenarios_in(silent_workers, forwarders, silent_nodes, thin_links)

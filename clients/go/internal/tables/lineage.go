@@ -76,6 +76,25 @@ func (c Conn) hasReturned(ctx context.Context, own Stamp) (bool, error) {
 	return err == nil && appliers[0] == "0", err
 }
 
+// Server is the row of a server that has been the primary.
+type Server struct {
+	Row                     string
+	FirstTimeMs, LastTimeMs int64
+}
+
+// LatestServers returns the rows of the last servers. The broker compares them between the consumers of a group.
+func (c Conn) LatestServers(ctx context.Context) (servers []Server, err error) {
+	if c.Dialect == SQLite {
+		return nil, nil
+	}
+	rows, err := c.query(ctx, "SELECT producer_group, token, until_ms FROM tallymq_relay WHERE owner = 'server' "+
+		"ORDER BY until_ms DESC LIMIT 8")
+	for _, row := range rows {
+		servers = append(servers, Server{row[0], number(row[1]), number(row[2])})
+	}
+	return servers, err
+}
+
 // NoteForeign records, for `tallymq doctor` and `tallymq transaction adopt`, that a check was about another database.
 func (c Conn) NoteForeign(ctx context.Context, group string, named Stamp) error {
 	return c.touch(ctx, "foreign", named.ForeignRow(group))

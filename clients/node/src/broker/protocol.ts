@@ -6,13 +6,14 @@ import type { BrokerDefinition } from "../generated/tallymq/v1/Broker.js";
 import type { ErrorInfo__Output } from "../generated/tallymq/v1/ErrorInfo.js";
 import type { Status__Output } from "../generated/tallymq/v1/Status.js";
 
+export type { InboxDatabase } from "../generated/tallymq/v1/InboxDatabase.js";
 export type { PrepareTransactionRequest as PrepareRequest } from "../generated/tallymq/v1/PrepareTransactionRequest.js";
 export type { ReceivedMessage__Output as Received } from "../generated/tallymq/v1/ReceivedMessage.js";
 export type { TransactionCheck__Output as Check } from "../generated/tallymq/v1/TransactionCheck.js";
 
 type Methods = Pick<BrokerDefinition, "GetLayout" | "Send" | "Prepare" | "Commit" | "Rollback" | "Checks"> &
   Pick<BrokerDefinition, "Receive" | "Read" | "Ack" | "Nack" | "Release" | "Extend"> &
-  Pick<BrokerDefinition, "PrepareBatch" | "CommitBatch" | "RollbackBatch"> &
+  Pick<BrokerDefinition, "PrepareBatch" | "CommitBatch" | "RollbackBatch" | "ClaimGroup"> &
   Pick<AdminDefinition, "ListTopics" | "GetTopic" | "CreateTopic" | "GetGroup">;
 export type Method = keyof Methods;
 export type Request<M extends Method> = Parameters<Methods[M]["requestSerialize"]>[0];

@@ -1,6 +1,7 @@
 // Tells a transaction's database, or its successor after a failover, from a copy. Each server that has been the primary
 // has a row in tallymq_relay, with the first time (`token`) and the last time (`until_ms`) that a client saw it.
 import xxhash from "xxhash-wasm";
+import { isOn } from "./failover.js";
 import { type Fragment, type Session, sql } from "./sql.js";
 
 const HEARTBEAT_GAP_MS_MAX = 300_000;
@@ -37,6 +38,21 @@ export async function identify(db: Session, stamp = sql`''::text`): Promise<Iden
   );
   const server = db.isPostgres ? start : await mysqlServer(db);
   return { name, key, id: (await hash(name)) + (await hash(server)) };
+}
+
+/** Returns what the broker compares between the consumers of a group, or undefined on a read-only server. */
+export async function describePrimary(db: Session) {
+  const setting = db.isPostgres ? sql`upper(current_setting('transaction_read_only'))` : db.text(sql`@@read_only`);
+  const [readOnly = ""] = await db.row(sql`SELECT ${setting} AS a`, ["a"]);
+  if (isOn(readOnly)) return undefined;
+  const { name, id } = await identify(db);
+  const rows = await db.rows(
+    sql`SELECT ${db.text(sql`producer_group`)} AS a, ${db.text(sql`token`)} AS b, ${db.text(sql`until_ms`)} AS c
+      FROM tallymq_relay WHERE owner = 'server' ORDER BY until_ms DESC LIMIT 8`,
+    ["a", "b", "c"],
+  );
+  const servers = rows.map(([row = "", firstTimeMs = "", lastTimeMs = ""]) => ({ row, firstTimeMs, lastTimeMs }));
+  return { dialect: db.isPostgres ? "postgresql" : "mysql", name, id, servers };
 }
 
 /** Records that this server is the primary now. */

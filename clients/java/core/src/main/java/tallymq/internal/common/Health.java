@@ -9,7 +9,8 @@ import java.util.TreeMap;
  * What the client knows of its state, without any I/O.
  *
  * @param isLive false only if a restart would help
- * @param isReady false while there is a problem other than blocked messages or a loop that keeps failing
+ * @param isReady false while there is a problem other than blocked messages, a group that is shared with another
+ *     schema, or a loop that keeps failing
  * @param problems what currently fails, by activity
  */
 public record Health(boolean isLive, boolean isReady, Map<String, String> problems, Optional<Handler> oldestHandler) {

@@ -50,6 +50,7 @@ final class Workers {
     private final boolean leasesRuns;
     private final String activity;
     private @Nullable Future<?> renewals;
+    private volatile boolean isBarred;
 
     Workers(
             Listener listener,
@@ -113,6 +114,14 @@ final class Workers {
             var run = new Run(ofKey, options.lease());
             release(backlog.add(run));
             schedule(run);
+        }
+    }
+
+    /** While the group runs on another database, no handler begins, and all messages are given back. */
+    void setBarred(boolean isBarred) {
+        this.isBarred = isBarred;
+        if (isBarred) {
+            release(backlog.removeWaiting());
         }
     }
 
@@ -183,7 +192,7 @@ final class Workers {
 
     private void handle(Run run, Received message) {
         // The listener is overloaded if calls were abandoned after the message had been fetched.
-        if (backlog.isOverloaded() || run.mayBeLost()) {
+        if (isBarred || backlog.isOverloaded() || run.mayBeLost()) {
             endRun(run, () -> leases.release(List.of(message)));
             return;
         }

@@ -15,6 +15,18 @@ public record Lineage(Sql sql, String own) {
     private static final long RENEW_AFTER_MS = 30_000;
     private static final int NAME_DIGITS = 16;
 
+    /** The row of a server that has been the primary. */
+    public record Server(String row, long firstTimeMs, long lastTimeMs) {}
+
+    /** Returns the rows of the last servers. The broker compares them between the listeners of a group. */
+    public List<Server> latestServers() throws SQLException {
+        String query = "SELECT producer_group, token, until_ms FROM tallymq_relay WHERE owner = 'server' "
+                + "ORDER BY until_ms DESC LIMIT 8";
+        return sql.rows(query).stream()
+                .map(row -> new Server(row.text(0), row.number(1), row.number(2)))
+                .toList();
+    }
+
     /** Records that this server is the primary now. */
     public void heartbeat() throws SQLException {
         if (hasReturned()) {

@@ -1,0 +1,204 @@
+package tallymq
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"tallymq.example/tallymq/internal/tables"
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+const (
+	// claimWait is how long the broker may hold a ClaimGroup call.
+	claimWait = 30 * time.Second
+	// lookWait is how long a claim waits for the database. The broker expects its next call within 5 s.
+	lookWait = 2 * time.Second
+	// refusedClaimPause is for errors that a quick retry would not cure, such as that of a server of 0.10.0.
+	refusedClaimPause = 30 * time.Second
+)
+
+// groupClaim keeps a consumer from receiving while its group runs on another database, as a staging copy's would.
+//
+// The broker decides, and the consumer keeps a ClaimGroup call open to hear of it. Only a reply makes a consumer wait.
+// So a consumer begins if the broker cannot answer, and an error leaves the last reply in force.
+type groupClaim struct {
+	db    *database
+	place tables.Inbox
+	// reply is nil until the first call has ended.
+	reply   atomic.Pointer[pb.ClaimGroupReply]
+	changed chan struct{}
+
+	// found is the result of the last successful look at the database.
+	found atomic.Pointer[sighting]
+	// looked is closed when the latest look has ended. Only run uses it.
+	looked chan struct{}
+}
+
+// sighting is a database that was a primary after a certain time.
+type sighting struct {
+	database *pb.InboxDatabase
+	after    time.Time
+}
+
+// newGroupClaim needs a database that has been opened.
+func newGroupClaim(db *database, place tables.Inbox) *groupClaim {
+	c := &groupClaim{db: db, place: place, changed: make(chan struct{}, 1)}
+	c.found.Store(&sighting{database: db.describe(*db.home.Load())})
+	return c
+}
+
+// mustWait reports whether the group runs on another database. The claim of a consumer without a store is nil.
+func (c *groupClaim) mustWait() bool {
+	return c != nil && c.reply.Load().GetMustWait()
+}
+
+// whileAllowed claims the group until ctx ends. Whenever the consumer may receive, it calls receive, with a context
+// that ends when the consumer must wait.
+func (c *groupClaim) whileAllowed(ctx context.Context, receive func(context.Context)) {
+	var group sync.WaitGroup
+	defer group.Wait()
+	group.Go(func() { c.run(ctx) })
+	for c.await(ctx, func() bool { return c.reply.Load() != nil && !c.mustWait() }) {
+		allowed, end := context.WithCancel(ctx)
+		var receiving sync.WaitGroup
+		receiving.Go(func() { receive(allowed) })
+		c.await(ctx, c.mustWait)
+		end()
+		receiving.Wait()
+	}
+}
+
+// await reports whether a condition on the reply holds before ctx ends.
+func (c *groupClaim) await(ctx context.Context, isMet func() bool) bool {
+	for ctx.Err() == nil && !isMet() {
+		select {
+		case <-c.changed:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err() == nil
+}
+
+// run repeats the call until ctx ends. That cancels the call, which tells the broker that the consumer has stopped.
+func (c *groupClaim) run(ctx context.Context) {
+	request := &pb.ClaimGroupRequest{Topic: c.place.Topic, ConsumerGroup: c.place.Group}
+	last := &pb.ClaimGroupReply{IdentifyAgain: true}
+	var tokenTime time.Time
+	for failures := 0; ctx.Err() == nil; {
+		if last.IdentifyAgain && failures == 0 {
+			c.look(ctx)
+		}
+		found := c.found.Load()
+		request.Database = found.database
+		request.IsFresh = found.after.After(tokenTime)
+		request.Token = last.Token
+		reply, err := c.call(ctx, request, failures)
+		if err == nil {
+			if !slices.Equal(reply.Token, last.Token) {
+				tokenTime = time.Now()
+			}
+			c.logChange(last, reply)
+			last = reply
+		}
+		c.reply.Store(last)
+		signal(c.changed)
+		request.WaitMs = uint32(claimWait.Milliseconds())
+		switch {
+		case err == nil:
+			failures = 0
+		case statusError(err).retryable:
+			failures++
+			sleep(ctx, backoff(failures+4, outagePauseMax))
+		default:
+			failures++
+			sleep(ctx, jitter(refusedClaimPause))
+		}
+	}
+}
+
+// call asks the leader of the metadata shard. After a failure, any node may be the one that can pass a call on.
+func (c *groupClaim) call(ctx context.Context, request *pb.ClaimGroupRequest, failures int) (*pb.ClaimGroupReply, error) {
+	const metadataShard = 0
+	b := c.db.client.broker
+	at, hasLeader := b.view.Load().leaders[metadataShard]
+	if !hasLeader || failures > 0 {
+		addresses := b.addresses(0)
+		at = target{addresses[failures%len(addresses)], true}
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(request.WaitMs)*time.Millisecond+attemptTimeout)
+	defer cancel()
+	reply := &pb.ClaimGroupReply{}
+	return reply, b.call(ctx, at, pb.Broker_ClaimGroup_FullMethodName, request, reply)
+}
+
+func (c *groupClaim) logChange(last, reply *pb.ClaimGroupReply) {
+	log := c.db.client.log.With("topic", c.place.Topic, "group", c.place.Group)
+	if reply.Problem != "" && reply.Problem != last.Problem {
+		log.Error("tallymq: " + reply.Problem)
+	} else if last.MustWait && !reply.MustWait {
+		log.Info("tallymq: a group no longer waits for another database")
+	}
+}
+
+// look identifies the database, unless the last look still runs. It waits at most lookWait, and the look goes on.
+func (c *groupClaim) look(ctx context.Context) {
+	if c.looked == nil || isClosed(c.looked) {
+		looked := make(chan struct{})
+		c.looked = looked
+		go func() {
+			defer close(looked)
+			began := time.Now()
+			if found := c.db.identify(ctx); found != nil {
+				c.found.Store(&sighting{found, began})
+			}
+		}()
+	}
+	select {
+	case <-c.looked:
+	case <-time.After(lookWait):
+	case <-ctx.Done():
+	}
+}
+
+// problem returns the text for Health, or "".
+func (c *groupClaim) problem() string {
+	name := fmt.Sprintf("the group %s on the topic %s", c.place.Group, c.place.Topic)
+	switch reply := c.reply.Load(); {
+	case reply.GetMustWait():
+		return name + " waits, because it runs on another database; the log names both databases"
+	case reply.GetProblem() != "":
+		return name + " also runs on another database, and each gets only some of the messages; the log names both"
+	}
+	return ""
+}
+
+// identify returns the pool's database, or nil unless that answers as a primary.
+func (db *database) identify(ctx context.Context) (found *pb.InboxDatabase) {
+	// Without the table or the right to read it, the identity comes without heartbeats.
+	_ = db.read(ctx, func(ctx context.Context, conn tables.Conn) error {
+		// A handler may have left the connection in a tenant's schema.
+		if err := conn.Probe(ctx, "tallymq_txn"); err != nil {
+			return err
+		}
+		identity, err := conn.Identify(ctx)
+		if err != nil {
+			return err
+		}
+		found = db.describe(identity)
+		servers, err := conn.LatestServers(ctx)
+		for _, server := range servers {
+			found.Servers = append(found.Servers,
+				&pb.ServerHeartbeats{Row: server.Row, FirstTimeMs: server.FirstTimeMs, LastTimeMs: server.LastTimeMs})
+		}
+		return err
+	})
+	return found
+}
+
+func (db *database) describe(identity tables.Identity) *pb.InboxDatabase {
+	return &pb.InboxDatabase{Dialect: string(db.dialect), Name: identity.Name, Id: identity.Stamp().String()}
+}
