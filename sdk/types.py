@@ -115,8 +115,8 @@ class Health:
         problems: What keeps the client, or a part of it, from working now. The texts quote no message.
         oldest_handler: The call that has been running longest, or None. It affects neither probe, nor `==`.
         background_problems: Those of `problems` that name a background loop which keeps failing, such as the outbox
-            shipper, with its error, messages that another database session blocks, or work that another producer
-            group has left behind. They affect neither probe, so alert on them.
+            shipper, with its error, messages that another database session blocks, a group that two schemas share,
+            or work that another producer group has left behind. They affect neither probe, so alert on them.
 
     Example:
         status = 200 if tally.health().is_live else 503

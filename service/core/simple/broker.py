@@ -21,6 +21,7 @@ from tallymq.proto.broker_logic.validation import (
     CHECK_AFTER_MS_MAX,
     CHECK_AFTER_MS_MIN,
     WAIT_MS_MAX,
+    check_database,
     check_items,
     check_name,
     check_range,
@@ -40,7 +41,7 @@ from tallymq.service.core.simple.errors import hints, not_definite, outcomes
 from tallymq.service.core.simple.layouts import current_layout
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Read, Received, Sent, TransactionCheck
 from tallymq.service.core.simple.produce import Producer
-from tallymq.service.core.simple.records import check_database, received_messages, with_reserved_tokens
+from tallymq.service.core.simple.records import received_messages, with_reserved_tokens
 from tallymq.service.core.simple.renewals import Renewals
 from tallymq.service.core.simple.reserved_decisions import ReservedDecisions
 from tallymq.service.core.simple.tokens import Tokens

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from itertools import accumulate
@@ -32,7 +31,6 @@ from tallymq.txn.messages.frame import DELIVERY_AHEAD_MS_MAX
 
 PLAIN_BYTES_MAX = 16 << 20
 """What the bodies of one reply may have once they are decompressed."""
-_DATABASE_ID = re.compile("(?!0{16})[0-9a-f]{32}")
 _STAMPABLE_BYTES_MAX = RECORD_BYTES_MAX - 8 - 18
 """A library cannot name the database in a larger record: the batch's framing takes 8 bytes, and the name 18."""
 _COMPRESSIONS = {messaging_pb2.COMPRESSION_ZSTD: "zstd", messaging_pb2.COMPRESSION_LZ4: "lz4"}
@@ -41,12 +39,6 @@ _COMPRESSIONS = {messaging_pb2.COMPRESSION_ZSTD: "zstd", messaging_pb2.COMPRESSI
 def message_id(instance: int, sequence: int, position: int) -> str:
     """Return the 32 hex digits of a record's id."""
     return f"{instance:016x}{sequence:08x}{position:08x}"
-
-
-def check_database(database: str) -> None:
-    """Raise Refused unless this is the id of a database."""
-    if not _DATABASE_ID.fullmatch(database):
-        raise Refused(Error.MALFORMED_REQUEST, "database must be two XXH64 hashes, as 32 lower-case hex digits")
 
 
 def database_of(record: messaging_pb2.Record) -> str:

@@ -14,9 +14,12 @@ from tallymq import AsyncTally, Tally
 from tallymq._consume import group_claim
 from tallymq.exceptions import OutcomeUnknown, Unavailable
 from tallymq.proto.broker_logic.database_rivals import KEPT_MS
+from tallymq.sagas.sweep import Sweep
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.nodes import Cluster
+from tests.support.replicas import PostgresPair
 from tests.support.sdk.banks import ask, balance
+from tests.support.sdk.sagas import step
 from tests.support.servers import Postgres
 from tests.support.waiting import wait_for
 
@@ -105,6 +108,21 @@ def test_a_django_project_on_another_database_waits(serve, django_bank, path):
     django_bank.tally.consumer("orders", group="stock")(ignore)
     django_bank.tally.start()
     assert waits(django_bank.tally)
+
+
+def test_a_copy_leaves_its_stale_sagas_alone(memory_broker, path, copy, monkeypatch):
+    may_sweep = []
+
+    async def run(_sweep, takes_replies):
+        may_sweep.append(takes_replies)
+
+    monkeypatch.setattr(Sweep, "run", run)
+    with ExitStack() as stack:
+        for database in (path, copy):
+            tally = stack.enter_context(Tally(memory_broker.url, service="shop", database=url_of(database)))
+            tally.saga("order", [step("reserve")])
+            tally.start()
+        assert [each() for each in may_sweep] == [True, False]
 
 
 def test_a_copy_waits_through_a_restart_of_production_but_not_for_ever(serve, memory_broker, path, copy):
@@ -214,7 +232,7 @@ def test_a_copy_goes_on_waiting_through_an_outage(serve, memory_broker, path, co
 
 def applied(server, schema="public"):
     with server.connect() as connection:
-        return connection.execute(f"SELECT COUNT(*) FROM {schema}.tallymq_inbox WHERE topic <> ''").fetchone()[0]
+        return connection.execute(f"SELECT COUNT(*) FROM {schema}.tallymq_inbox").fetchone()[0]
 
 
 @pytest.mark.needs_postgres
@@ -237,6 +255,23 @@ def test_a_namesake_on_another_server_waits_unless_it_has_replaced_the_first(ser
         wait_for("the messages", lambda: applied(first) == 8)
         assert "another database" not in caplog.text
         successor.close()
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.needs_pgbouncer
+def test_a_promoted_replica_behind_a_pooler_waits_for_nothing(serve, cluster, topic, caplog):
+    with ExitStack() as stack:
+        pair = PostgresPair(stack, is_synchronous=True)
+        direct = serve(cluster.url, pair.primary.url, topic, ignore)
+        pooled = serve(cluster.url, pair.connect, topic, ignore)
+        pair.fail_over()
+        # The first consumer still names the dead server.
+        successor = serve(cluster.url, pair.connect, topic, ignore)
+        publish(successor, topic=topic)
+        wait_for("the messages", lambda: applied(pair) == 8)
+        assert "The consumers of" not in caplog.text
+        for tally in (direct, pooled, successor):
+            tally.close()
 
 
 @pytest.mark.needs_postgres
