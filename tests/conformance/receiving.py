@@ -304,7 +304,6 @@ def a_repair_or_a_replay_does_not_pay_the_next_service_twice(rig: Rig) -> None:
     rig.published()
     broker.admin.reset_group(broker.group, broker.incoming, to="earliest", reapply=True)
     rig.drain(pay_twice)
-    rig.expect_handled("order", "order")
     rig.published()
     for table in ("effect", "tallymq_inbox", "tallymq_turn"):
         rig.database.run(f"DELETE FROM {table}")

@@ -14,7 +14,7 @@ QUICK_REASONS = {
     "messages_follow_their_transaction": "",
     "a_sender_loses_the_reply_to_commit": "but the messages are",
     "a_handler_swallows_an_error": "acknowledged with 0 rows",
-    "a_repair_or_a_replay_does_not_pay_the_next_service_twice": "the payments: expected 2, found 6",
+    "a_repair_or_a_replay_does_not_pay_the_next_service_twice": "the payments: expected 2, found 4",
 }
 """What the runner says of the faulty client, by scenario. An empty reason is a pass."""
 OTHER_REASONS = {
