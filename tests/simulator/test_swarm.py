@@ -42,9 +42,13 @@ SCENARIOS = {
         Plan(features=("tenants", "transactions", "mqtt", "offsets"), faults=("restore",), topics=(KEYED,)),
         [coverage.QUOTA_IN_NEW_EPOCH, coverage.TRANSACTION_IN_NEW_EPOCH],
     ),
+    "counting": (
+        Plan(features=("tenants", "delays"), faults=("small steps",), first_tenant_us=3 * SECOND_US),
+        [coverage.CHANGE_IN_COUNTING],
+    ),
     "upgrade": (
-        Plan(features=("tenants", "delays", "filters"), faults=("small steps",), old_version=MACHINE_VERSION_MIN),
-        [coverage.MIXED_VERSIONS, coverage.UPGRADE_WITH_DATA, coverage.CHANGE_IN_COUNTING],
+        Plan(faults=("upgrade", "go back", "finish upgrade", "new leader"), old_version=MACHINE_VERSION_MIN),
+        [coverage.MIXED_VERSIONS, coverage.GOING_BACK, coverage.HELD_UPGRADE_FINISHED, coverage.UPGRADE_WITH_DATA],
     ),
     "deletion": (
         Plan(
@@ -72,7 +76,7 @@ SCENARIOS = {
 }
 """Together they have every feature and every meeting."""
 
-SLOW_UPGRADE = [Fault(3 * SECOND_US, "upgrade", NAMES), Fault(3 * SECOND_US, "slow commits", NAMES, 2 * SECOND_US, 8)]
+SLOW_COUNTING = [Fault(3 * SECOND_US, "slow commits", NAMES, 2 * SECOND_US, 8)]
 """The shards then count their usage slowly, while clients change it."""
 
 SEEDS_MAX = 12
@@ -114,7 +118,7 @@ def test_the_commands_take_effect_and_the_features_meet(name: str) -> None:
     actions = [action for action in ACTIONS.values() if action.feature in (ALWAYS, *plan.features)]
     wanted, counts = {*meetings, *(command.__name__ for action in actions for command in action.commands)}, Counter()
     for seed in range(SEEDS_MAX):
-        report = run_with(seed, plan, draw_schedule(seed, plan) + (SLOW_UPGRADE if plan.old_version else []))
+        report = run_with(seed, plan, draw_schedule(seed, plan) + (SLOW_COUNTING if plan.first_tenant_us else []))
         assert report.violation == "", f"seed {seed}"
         counts.update(report.figures.counts)
         if wanted <= counts.keys():

@@ -24,6 +24,8 @@ QUOTA_IN_NEW_EPOCH = "a restored quota refuses a call"
 TRANSACTION_IN_NEW_EPOCH = "a new epoch inherits a transaction in doubt"
 MIXED_VERSIONS = "a call is refused because versions are mixed"
 UPGRADE_WITH_DATA = "a shard with messages moves to the newest version"
+GOING_BACK = "a node returns to the last release during a held upgrade"
+HELD_UPGRADE_FINISHED = "the operator finishes a held upgrade"
 CHANGE_IN_COUNTING = "a shard that counts its usage changes what it has yet to count"
 STEP_BACK = "a shard's time steps back while it has a transaction in doubt or a lease"
 PURGE_OF_LEASES = "a purge takes messages that were delivered and are not finished"
@@ -37,6 +39,8 @@ MEETINGS = (
     TRANSACTION_IN_NEW_EPOCH,
     MIXED_VERSIONS,
     UPGRADE_WITH_DATA,
+    GOING_BACK,
+    HELD_UPGRADE_FINISHED,
     CHANGE_IN_COUNTING,
 )
 
@@ -88,6 +92,7 @@ class Coverage:
                 self.counts[GROWTH_IN_TRANSACTION] += self._has_participant_in_doubt(command.name)
             case c.RaiseVersion(version=version) if version > MACHINE_VERSION_MIN:
                 self.counts[UPGRADE_WITH_DATA] += bool(shard.ids and self._world.shape.old_version)
+                self.counts[HELD_UPGRADE_FINISHED] += self._world.shape.holds_upgrade
             case c.StepTime() if command.to_ms < command.from_ms:
                 scheduled = (keys.IN_DOUBT, keys.IN_FLIGHT)
                 self.counts[STEP_BACK] += any(shard.view.range(each, keys.end_of(each), 1) for each in scheduled)

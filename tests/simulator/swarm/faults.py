@@ -2,11 +2,13 @@
 
 from typing import TYPE_CHECKING
 
+from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tests.simulator.shape import Fault
-from tests.simulator.swarm import clocks, epochs
+from tests.simulator.swarm import clocks, coverage, epochs
 
 if TYPE_CHECKING:
+    from tests.simulator.swarm.actions.client import Client
     from tests.simulator.swarm.log import Log
     from tests.simulator.swarm.node import Node
     from tests.simulator.swarm.world import Swarm
@@ -29,6 +31,8 @@ FAULTS = {
     "slow commits": 0.3,
     "slow links": 0.3,
     "upgrade": 0.5,
+    "go back": 0.5,
+    "finish upgrade": 0.3,
     "restore": 0.3,
     "recover": 0.15,
     "small steps": 0.0,
@@ -47,6 +51,14 @@ class Faults:
         self._kill_at: tuple[str, Fault] | None = None
         self._entries_left = 0
         self._has_backup = False
+        self._finishes = 0
+        """The operator's calls to finish the upgrade that may have taken effect."""
+
+    @property
+    def is_held(self) -> bool:
+        """Whether every shard must still have a version that the last release can read."""
+        is_member = self._world.nodes[NAMES[-1]] in self._world.members()
+        return self._world.shape.holds_upgrade and is_member and not self._finishes
 
     def happen(self, fault: Fault) -> None:
         """Begin a fault."""
@@ -125,6 +137,25 @@ class Faults:
         if node.version < STATE_MACHINE_VERSION:
             self._world.kill(node, down_us)
             node.version = STATE_MACHINE_VERSION
+
+    def _go_back(self, _node: "Node", fault: Fault) -> None:
+        node = self._world.nodes[NAMES[-1]]
+        if self.is_held and node.may_lead and len(self._world.members()) > 1:
+            self._world.kill(node, fault.for_us)
+            node.version = self._world.shape.old_version
+            self._world.coverage.counts[coverage.GOING_BACK] += 1
+
+    def _finish_upgrade(self, _node: "Node", fault: Fault) -> None:
+        async def finish_upgrade(client: "Client") -> None:
+            self._finishes += 1
+            try:
+                await client.admin("FinishUpgrade")
+            except Refused as refused:
+                if refused.name == Error.UPGRADE_UNFINISHED:
+                    self._finishes -= 1
+                raise
+
+        self._world.act(finish_upgrade, fault.seed, fault.nodes)
 
     def _restore(self, _node: "Node", fault: Fault) -> None:
         self._lose_history(None, fault)

@@ -21,6 +21,7 @@ from tallymq.txn.model.commands import Command
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tests.simulator.loop import ProcessLoop
 from tests.simulator.machine import Machine
+from tests.simulator.swarm.faults import NAMES
 from tests.simulator.swarm.log import Member
 from tests.simulator.watch import Violation
 from tests.support.instant_host import InstantHost
@@ -64,6 +65,10 @@ class Node(Machine):
         """A node that stands for an earlier release only follows, because its code is really this release's."""
         return self.version == STATE_MACHINE_VERSION
 
+    @property
+    def holds_upgrades(self) -> bool:
+        return self.world.shape.holds_upgrade and self.name == NAMES[-1] and self.version == STATE_MACHINE_VERSION
+
     def start(self) -> None:
         """Start a process, which applies again what it had not flushed."""
         self.life += 1
@@ -89,7 +94,10 @@ class Node(Machine):
         names = [place.node for place in self.world.configuration.places]
         nodes = [NodeAddress(name, f"{name}.simulated:7070", f"{name}.simulated:7071") for name in names]
         clocks = {"now_ms": self.now_ms, "wall_ms": self.wall_ms}
-        cluster = Cluster(node=self.name, name="simulated", host=Host(self), nodes=nodes, **clocks)
+        host = Host(self)
+        cluster = Cluster(
+            node=self.name, name="simulated", host=host, nodes=nodes, holds_upgrades=host.holds_upgrades, **clocks
+        )
         self.parts = Parts(cluster, SETTINGS, Metrics(), self.world.random(f"service {self.name} {self.life}"))
         self.run(self.parts.components.start())
 
@@ -199,6 +207,9 @@ class Host(InstantHost):
 
     def machine_version_of(self, node: str) -> int:
         return self._node.world.nodes[node].version if node in self.connected_peers() else 0
+
+    def holds_upgrades(self, node: str) -> bool:
+        return node in (self.node, *self.connected_peers()) and self._node.world.nodes[node].holds_upgrades
 
     def send_to_service(self, peer: str, payload: bytes) -> bool:
         return self._node.alive and self._node.world.links.send(self.node, peer, payload)

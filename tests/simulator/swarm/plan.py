@@ -24,8 +24,15 @@ class Plan:
     chaos_us: int = 5 * SECOND_US
     per_second_min: float = 0.0
     """The least rate of an action, for a test that waits for the rare ones."""
+    first_tenant_us: int = 0
+    """No tenant exists before this time. The shards begin to count their usage with the first one."""
     old_version: int = 0
     """If set, the state machine version that the last node supports until it is upgraded."""
+
+    @property
+    def holds_upgrade(self) -> bool:
+        """Whether the last node has the setting `hold_upgrades` once it is upgraded."""
+        return bool(self.old_version) and not {"go back", "finish upgrade"}.isdisjoint(self.faults)
 
 
 def draw_plan(seed: int) -> Plan:
@@ -39,6 +46,7 @@ def draw_plan(seed: int) -> Plan:
         topics=chance.choice(((KEYED,), (PLAIN,), (KEYED, PLAIN), (KEYED, PLAIN), (KEYED, RANKED))),
         groups=chance.choice((("first",), ("first", "acme/second"))),
         chaos_us=chance.choice((5, 5, 8)) * SECOND_US,
+        first_tenant_us=chance.choice((0, 0, 3)) * SECOND_US,
         old_version=MACHINE_VERSION_MIN if "upgrade" in faults else 0,
     )
 

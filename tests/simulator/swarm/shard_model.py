@@ -16,7 +16,16 @@ from tallymq.txn.model import commands as c
 from tallymq.txn.model.draft import decode, reading
 from tallymq.txn.model.outcomes import LeasedSpan, Rejection, Result
 from tallymq.txn.model.state import CursorState, DeadState, DelayedState, GroupState, QueueEntry, QueueState, Source
-from tallymq.txn.model.types import REFUNDS_VERSION, Delete, Effect, GroupChanged, Put, QueueGrew, Reference
+from tallymq.txn.model.types import (
+    MACHINE_VERSION_MIN,
+    REFUNDS_VERSION,
+    Delete,
+    Effect,
+    GroupChanged,
+    Put,
+    QueueGrew,
+    Reference,
+)
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup, quotas
 from tallymq.txn.queries.cross_shard import recorded_version
@@ -111,6 +120,8 @@ class ShardModel:
             recorded = max(recorded, needed) if isinstance(command, c.RaiseVersion) else recorded
             if needed > supported:
                 raise Violation(f"version: a member supports only {supported}, and cannot apply {command}")
+            if needed > MACHINE_VERSION_MIN and self._world.faults.is_held:
+                raise Violation(f"version: the upgrade is held, and shard {self.number} has {command}")
             if needed >= REFUNDS_VERSION and needed > recorded:
                 raise Violation(f"version: shard {self.number} has recorded only {recorded} before {command}")
 

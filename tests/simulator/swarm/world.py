@@ -102,6 +102,8 @@ class Swarm(Timeline):
         for log in self.logs:
             log.depose()
         self.at(BEGIN_US // 2, self.act, topics.set_up, 0)
+        if self.shape.first_tenant_us:
+            self.at(self.shape.first_tenant_us, self.act, topics.set_up, 1)
         for at_us in range(FLUSH_US, self.shape.chaos_us, FLUSH_US):
             self.at(at_us, self.flush)
         for event in self._schedule:

@@ -71,6 +71,8 @@ async def set_quotas(client: Client) -> None:
 
 @action("tenants", 0.6, c.PutDefaultQuotas, c.DeleteTenant)
 async def change_tenants(client: Client) -> None:
+    if client.world.now_us < client.world.shape.first_tenant_us:
+        return
     changes = {
         "UpdateDefaultQuotas": {"kind": client.chance.choice(("tenant", "user")), "quotas": {"connections": 5}},
         "UpdateUserQuotas": {"name": USERS[1], "quotas": {"groups": client.chance.randrange(3)}},

@@ -9,7 +9,6 @@ from typing import Any
 from tallymq.proto.broker_logic.model import Frame, encode_id
 from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.simple.model import Message
 from tallymq.service.core.simple.placement import place
 from tallymq.service.core.simple.records import encode_records
@@ -98,7 +97,6 @@ async def ship(client: Client) -> None:
             await relay(3, [row for row in range(len(messages)) if row not in named], newer, 0)
             _note_stored(client, messages, [""] * len(messages))
 
-    await forwarding.call(Sources.enable_shipments, SYSTEM)
     route = await forwarding.topic(SYSTEM, topic)
     await asyncio.gather(client.attempt(relay(1, range(len(messages)), route, 0.3)), client.attempt(succeed()))
 

@@ -22,7 +22,8 @@ async def _create(client: Client, name: str) -> None:
 @action(ALWAYS, 0.3, c.CreateTopic, c.EnsureQueue, c.PutGroup, c.RaiseVersion)
 async def set_up(client: Client) -> None:
     """Create what is missing, as a program does at every start."""
-    if "tenants" in client.world.shape.features:
+    world = client.world
+    if "tenants" in world.shape.features and world.now_us >= world.shape.first_tenant_us:
         await client.attempt(client.admin("CreateTenant", name=TENANT))
     for name in client.world.shape.topics:
         await client.attempt(_create(client, name))
