@@ -20,7 +20,7 @@ from tests.compatibility.releases import export, python_environment
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster, configuration
 from tests.support.operating import END_S, TOPIC, Joining, Operated, operating
-from tests.support.releases import FIRST_RELEASE
+from tests.support.releases import LATEST_RELEASE
 from tests.support.waiting import wait_for
 
 RUNBOOK = (Path(__file__).parents[2] / "docs" / "runbooks" / "growth.md").read_text(encoding="utf-8")
@@ -179,7 +179,7 @@ def test_a_cluster_grows_under_load_while_a_drained_node_is_down(tmp_path):
 @pytest.mark.soak
 @pytest.mark.needs_release
 def test_three_nodes_grow_to_six_and_four_shards_to_twelve_under_load(tmp_path):
-    released = export(FIRST_RELEASE, tmp_path / "release")
+    released = export(LATEST_RELEASE, tmp_path / "release")
     with (
         operating(tmp_path, balance_interval_ms=BALANCE_MS) as operated,
         running_gateways(operated.cluster) as (gateway,),

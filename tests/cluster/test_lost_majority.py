@@ -18,7 +18,7 @@ from tests.support.machine import typed
 from tests.support.nodes import Cluster
 from tests.support.operating import END_S, TOPIC, operating
 from tests.support.paths import ROOT
-from tests.support.releases import FIRST_RELEASE
+from tests.support.releases import LATEST_RELEASE
 from tests.support.waiting import wait_for
 from tests.workloads.publishing import browse_all
 
@@ -83,7 +83,7 @@ class Ledger:
         self.db = stack.enter_context(closing(sqlite3.connect(database, timeout=END_S)))
         self.db.executescript(typed("tallymq migrate sqlite").stdout)
         self.db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE applied (number, token)")
-        released = python_environment(export(FIRST_RELEASE, operated.folder / "release"))
+        released = python_environment(export(LATEST_RELEASE, operated.folder / "release"))
         command = [sys.executable, Path(__file__).with_name("inbox_client.py"), url, database]
         stack.callback(stack.enter_context(subprocess.Popen(command, env=released, stdin=subprocess.PIPE)).kill)
         self.producer = stack.enter_context(Tally(url, group="shop", timeout_s=END_S))

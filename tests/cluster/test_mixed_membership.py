@@ -1,13 +1,14 @@
-"""Nodes join, and health passes, in the middle of an upgrade from 0.5.0, whose nodes report no setup."""
+"""Nodes join, and health passes, in the middle of an upgrade from the last release."""
 
 import json
 import signal
 
 import pytest
 
-from tests.compatibility.releases import VERSION_0_5, export, run_python
+from tests.compatibility.releases import export, run_python
 from tests.support.nodes import Cluster
 from tests.support.operating import END_S, Operated
+from tests.support.releases import LATEST_RELEASE
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.needs_release, pytest.mark.soak]
@@ -15,7 +16,7 @@ pytestmark = [pytest.mark.needs_release, pytest.mark.soak]
 
 @pytest.mark.parametrize("is_signer_upgraded", [True, False])
 def test_nodes_of_both_releases_join_a_mixed_cluster(tmp_path, is_signer_upgraded):
-    release = export(VERSION_0_5, tmp_path / "release")
+    release = export(LATEST_RELEASE, tmp_path / "release")
     with Cluster.create(tmp_path, settings={"free_bytes_min": 0}, operator="han") as cluster:
         operated = Operated(tmp_path, cluster)
         old, upgraded, other = cluster.nodes
@@ -44,7 +45,7 @@ def test_nodes_of_both_releases_join_a_mixed_cluster(tmp_path, is_signer_upgrade
         wait_for_health()
         assert json.loads(run_python(release, *operated.command("cluster", "health")[1:]))["healthy"]
 
-        # Peers of 0.5.0 do not know the announcement that follows.
+        # The peers of both releases get the announcement that follows.
         file = upgraded.folder / "node.toml"
         file.write_text(file.read_text().replace(key_line, "") if is_signer_upgraded else key_line + file.read_text())
         upgraded.process.send_signal(signal.SIGHUP)

@@ -6,9 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from tallymq import Tally
-from tests.compatibility.releases import export
 from tests.support.nodes import Cluster
-from tests.support.releases import RELEASES
 from tests.support.sick_disks import HUNG_S, syncs_delayed, wait_for_writes
 from tests.support.waiting import wait_for
 
@@ -75,24 +73,3 @@ def test_no_leadership_moves_if_all_disks_become_slow(tmp_path):
         for _ in range(5):
             wait_for_writes(cluster)
         assert terms(tally) == before
-
-
-@pytest.mark.soak
-@pytest.mark.needs_release
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_hung_disk_of_an_idle_release_does_not_count(tmp_path, release):
-    code = export(release, tmp_path / "code")
-    with Cluster.create(tmp_path, settings={"shards": 3}) as cluster, Tally(cluster.url) as tally:
-        for node in cluster.nodes:
-            node.environment = code
-        cluster.start()
-        wait_until_stoppable(tally, "node-3")
-        hung = next(node for node in cluster.nodes if node.name != cluster.leaders()[0])
-        other = next(node for node in cluster.nodes if node is not hung)
-        with syncs_delayed(hung, HUNG_S):
-            answer = tally.admin.ok_to_stop([other.name])
-            assert not answer.ok
-            wait_until_stoppable(tally, hung.name)
-            hung.process.send_signal(signal.SIGKILL)
-        hung.kill()
-        wait_for_writes(cluster)

@@ -31,7 +31,7 @@ class MixedFeatures:
     Create it before the nodes start.
     """
 
-    def __init__(self, cluster: Cluster, versions: Mapping[str, Mapping[str, str]], *, has_remoting: bool) -> None:
+    def __init__(self, cluster: Cluster, versions: Mapping[str, Mapping[str, str]]) -> None:
         self._nodes, self._endpoints = cluster.nodes, {name: Endpoint() for name in versions}
         self.gateways = []
         for name, code in versions.items():
@@ -39,7 +39,7 @@ class MixedFeatures:
             self.gateways[-1].environment = code
         servers = (*self._nodes, *self.gateways)
         self._mqtt = {server.name: f"127.0.0.1:{listen(server, 'mqtt')}" for server in servers}
-        self._remoting = [listen(server, "rocketmq_remoting") for server in servers if has_remoting]
+        self._remoting = [listen(server, "rocketmq_remoting") for server in servers]
         self._labels = (f"visit-{number}" for number in itertools.count())
         self._published: list[str] = []
         self._key = ""
@@ -77,21 +77,6 @@ class MixedFeatures:
             _use_native_api(Cli(gateway.client_address, self._key), next(self._labels))
             self._wait_for_webhook(self._endpoints[gateway.name])
         asyncio.run(self._use_remoting())
-
-    def reject_new_access_rules(self) -> None:
-        """While a node would ignore them, no server accepts a suspension, an expiry or a grant on MQTT topics."""
-        key = {"secret_sha256": "0" * 64, "expires_time_ms": 1 << 50}
-        grants = {"grants": [{"permission": "publish", "kind": "mqtt_topic", "pattern": "home/#"}]}
-        for server in (*self._nodes, *self.gateways):
-            api = self._api(server, self._key)
-            for request, body in (
-                ("POST users/app/suspend", None),
-                (f"PUT users/app/keys/TMQ{'A' * 16}", key),
-                ("POST users/app/grant", grants),
-            ):
-                assert api.send(request, body)[0].status >= 400, (server.name, request)
-            user = api.call("GET users/app")["user"]
-            assert (len(user["keys"]), user["grants"]) == (1, [])
 
     def suspend_everywhere(self) -> None:
         """Once all nodes are upgraded, a suspension also holds on a released gateway."""

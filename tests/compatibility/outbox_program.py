@@ -1,7 +1,7 @@
-"""A client with an outbox, of any release: `outbox_program.py OPTION NAME SERVICE_URL DATABASE_URL [ENGINE]`.
+"""A client with an outbox, of this release or the last: `outbox_program.py NAME SERVICE_URL DATABASE_URL [ENGINE]`.
 
-OPTION is "mode" or "fallback". NAME is its producer group and its topic. It sends a message for each line `KEY BODY` of
-its input, and closes when that ends. Given the name of the engine's class, it dies once its first shipment is stored.
+NAME is its producer group and its topic. It sends a message for each line `KEY BODY` of its input, and closes when that
+ends. Given the name of the engine's class, it dies once its first shipment is stored.
 """
 
 import logging
@@ -24,12 +24,12 @@ def die_after_shipping(engine_class: type) -> None:
     engine_class.ship = ship_and_die
 
 
-def main(option: str, name: str, url: str, database: str, engine_class: str = "") -> None:
+def main(name: str, url: str, database: str, engine_class: str = "") -> None:
     logging.basicConfig(level=logging.INFO)
     if engine_class:
         die_after_shipping(pkgutil.resolve_name(engine_class))
     engine = create_engine(database)
-    with Tally(url, group=name, checker=engine, **{option: "outbox"}) as tally:
+    with Tally(url, group=name, checker=engine, mode="outbox") as tally:
         tally.start()
         for key, body in map(str.split, sys.stdin):
             with engine.connect() as connection, tally.transaction(connection) as tx:

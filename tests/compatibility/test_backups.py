@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from tallymq import Tally
-from tests.compatibility.releases import VERSION_0_4, export, run_python
+from tests.compatibility.releases import export, run_python
 from tests.service.features.backups.runbook import SMALL, restore
 from tests.support.nodes import Cluster
+from tests.support.releases import LATEST_RELEASE
 
 
 @pytest.mark.long
@@ -26,8 +27,8 @@ def test_a_recorded_backup_is_restored(tmp_path, name):
 
 @pytest.mark.soak
 @pytest.mark.needs_release
-def test_0_4_reads_the_backup_that_the_current_client_takes_of_its_node(tmp_path):
-    released = export(VERSION_0_4, tmp_path / "release")
+def test_the_last_release_reads_the_backup_that_the_current_client_takes_of_its_node(tmp_path):
+    released = export(LATEST_RELEASE, tmp_path / "release")
     with Cluster.create(tmp_path, 1, SMALL) as cluster:
         cluster.nodes[0].environment = released
         cluster.start()

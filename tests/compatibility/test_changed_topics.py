@@ -13,7 +13,7 @@ from tallymq import Tally
 from tests.compatibility.releases import export, python_environment
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster
-from tests.support.releases import FIRST_RELEASE
+from tests.support.releases import LATEST_RELEASE
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 SMALL = {"free_bytes_min": 0, "ballast_bytes": 0, "segment_bytes": 4 << 20}
@@ -28,7 +28,7 @@ def start_client(stack, code, url, group):
 
 
 def test_running_clients_follow_added_queues_and_priorities(tmp_path):
-    released = export(FIRST_RELEASE, tmp_path / "release")
+    released = export(LATEST_RELEASE, tmp_path / "release")
     with Cluster.create(tmp_path, 3, SMALL, tls=False) as cluster, ExitStack() as stack:
         cluster.start()
         (gateway,) = stack.enter_context(running_gateways(cluster, 1))
@@ -44,7 +44,7 @@ def test_running_clients_follow_added_queues_and_priorities(tmp_path):
             admin.update_topic("ledger", queues=queues)
         for client in clients:
             client.stdin.close()
-        for name, client in zip(("the first release's SDK", "the current SDK"), clients, strict=True):
+        for name, client in zip(("the released SDK", "the current SDK"), clients, strict=True):
             report = json.loads(client.stdout.read())
             assert report["priorities"][:12].count(9) >= 10, name
             for topic, seen in report["seen"].items():

@@ -1,70 +1,54 @@
-"""Request ids, cancelling and redriving fail by name against the release, and work on its data after an upgrade."""
-
-from datetime import timedelta
+"""What early releases stored can be cancelled and redriven after an upgrade."""
 
 import pytest
 
-from tallymq import Tally, exceptions
+from tallymq import Tally
 from tests.compatibility.releases import VERSION_0_3, export
+from tests.compatibility.wire import HOUR_MS, Wire
 from tests.support.nodes import Cluster
 from tests.support.releases import FIRST_RELEASE
-from tests.support.upgrades import CURRENT, SETTINGS
-from tests.support.waiting import wait_for
+from tests.support.upgrades import CURRENT, SETTINGS, restart
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 
-def test_what_the_release_stored_can_be_cancelled_and_redriven_after_the_upgrade(tmp_path):
-    with Cluster.create(tmp_path, 1, SETTINGS) as cluster:
+def leave_dead_letter(wire, key):
+    wire.publish("orders", 0, "dead", key)
+    wire.settle("NegativeAcknowledge", "billing", wire.lease("billing", "orders"), dead_letter=True)
+
+
+def test_what_the_first_release_stored_can_be_cancelled_and_redriven_after_the_upgrade(tmp_path):
+    with Cluster.create(tmp_path, 1, SETTINGS | {"shards": 1}) as cluster:
         (node,) = cluster.nodes
         node.environment = export(FIRST_RELEASE, tmp_path / "release")
         cluster.start()
-        cluster.create_topic("orders", order="key")
-        with Tally(cluster.url) as tally:
-            delayed = tally.publish("orders", "later", key="k", delay=timedelta(days=30))
-            dead = tally.publish("orders", "dead", key="k")
-            for message in tally.receive("orders", group="billing", limit=1):
-                message.reject("down")
-            wait_for("the dead letter", lambda: tally.admin.describe_group("billing").dead_letters or None)
-            for call in (
-                lambda: tally.publish("orders", "once", key="k", request_id="r"),
-                lambda: tally.cancel(delayed.id),
-                lambda: tally.admin.redrive_dead_letters("billing", "orders"),
-                lambda: tally.admin.create_topic("other", dedup_window="1d"),
-            ):
-                with pytest.raises(exceptions.UpgradeUnfinished):
-                    call()
+        cluster.create_topic("orders", 1, order="key")
+        with Wire(cluster) as wire:
+            wire.publish("orders", 0, "later", delivery_times_ms=[wire.now_ms() + 720 * HOUR_MS])
+            leave_dead_letter(wire, "k")
 
-        node.stop()
-        node.environment = CURRENT
-        cluster.start()
-        with Tally(cluster.url) as tally:
+        restart(cluster, node, CURRENT)
+        with Tally(cluster.url, timeout_s=60) as tally:
+            (delayed,) = tally.admin.list_delayed_messages("orders")
             assert tally.cancel(delayed.id)
             assert tally.admin.redrive_dead_letters("billing", "orders") == 1
             with tally.receive("orders", group="billing", limit=1) as messages:
-                assert [message.id for message in messages] == [dead.id]
+                assert [message.body for message in messages] == [b"dead"]
 
 
-def test_a_node_that_cannot_tell_what_is_overtaken_refuses_to_leave_it_out(tmp_path):
-    with Cluster.create(tmp_path, 1, SETTINGS) as cluster:
+def test_an_overtaken_dead_letter_of_0_3_is_left_out_after_the_upgrade(tmp_path):
+    with Cluster.create(tmp_path, 1, SETTINGS | {"shards": 1}) as cluster:
         (node,) = cluster.nodes
         node.environment = export(VERSION_0_3, tmp_path / "release")
         cluster.start()
-        cluster.create_topic("orders", order="key")
-        with Tally(cluster.url) as tally:
-            old, _ = (tally.publish("orders", "old", key=key).id for key in "ab")
-            for message in tally.receive("orders", group="billing", limit=2):
-                message.reject("down")
-            wait_for("the dead letters", lambda: tally.admin.describe_group("billing").dead_letters == 2 or None)
-            tally.publish("orders", "new", key="a")
-            with pytest.raises(exceptions.UpgradeUnfinished):
-                tally.admin.redrive_dead_letters("billing", "orders", skip_overtaken=True)
-            assert [each.overtaken for each in tally.admin.list_dead_letters("billing", "orders")] == ["unknown"] * 2
-            assert tally.admin.redrive_dead_letters("billing", "orders", dry_run=True).maybe_overtaken == 2
+        cluster.create_topic("orders", 1, order="key")
+        with Wire(cluster) as wire:
+            for key in "ab":
+                leave_dead_letter(wire, key)
+            wire.publish("orders", 0, "new", "a")
 
-        node.stop()
-        node.environment = CURRENT
-        cluster.start()
-        with Tally(cluster.url) as tally:
-            count = tally.admin.redrive_dead_letters("billing", "orders", skip_overtaken=True)
-            assert (count, count.overtaken_ids) == (1, (old,))
+        restart(cluster, node, CURRENT)
+        with Tally(cluster.url, timeout_s=60) as tally:
+            overtaken, _ = tally.admin.list_dead_letters("billing", "orders")
+            count = tally.admin.redrive_dead_letters("billing", "orders")
+            assert (count, count.overtaken_ids) == (1, (overtaken.id,))

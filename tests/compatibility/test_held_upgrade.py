@@ -1,4 +1,4 @@
-"""With `hold_upgrades`, all nodes go from 0.7.0 to the current code and back, until the operator finishes."""
+"""With `hold_upgrades`, all nodes go from the last release to the current code and back, until the upgrade is over."""
 
 import shutil
 
@@ -7,9 +7,10 @@ import pytest
 from tallymq import Tally, TallyError
 from tests.compatibility.cli import Cli
 from tests.compatibility.load import checked_load
-from tests.compatibility.releases import PROGRAM_S, VERSION_0_7, export, run_python
+from tests.compatibility.releases import PROGRAM_S, export, run_python
 from tests.compatibility.surface_observed import read
 from tests.support.nodes import Cluster
+from tests.support.releases import LATEST_RELEASE
 from tests.support.upgrades import CURRENT, SETTINGS, restart
 from tests.support.waiting import wait_for
 
@@ -17,12 +18,12 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 HELD = {"TALLYMQ_HOLD_UPGRADES": "true"}
 ONE_SHARD = SETTINGS | {"shards": 1}
-RELEASED_FORMAT = 15
+RELEASED_FORMAT = 17
 
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
-    return export(VERSION_0_7, tmp_path_factory.mktemp("release"))
+    return export(LATEST_RELEASE, tmp_path_factory.mktemp("release"))
 
 
 def is_held(health):
@@ -112,24 +113,3 @@ def test_the_release_runs_on_a_restored_backup_of_a_held_upgrade(released, tmp_p
         with Tally(cluster.url, timeout_s=60) as tally:
             found = list(tally.receive("orders", group="billing", limit=2, idle_timeout_s=60))
         assert [message.body for message in found] == [b"before", b"meanwhile"]
-
-
-@pytest.mark.soak
-def test_the_list_of_unfinished_messages_waits_for_an_old_leader(released, tmp_path):
-    with Cluster.create(tmp_path, 3, SETTINGS) as cluster:
-        new, _, old = cluster.nodes
-        old.environment = released
-        cluster.start()
-        with Tally(cluster.url, timeout_s=60) as tally:
-            topic = tally.admin.create_topic("orders", queues=8)
-            tally.admin.create_group("billing", topic="orders")
-            tally.publish("orders", "first")
-            tally.admin.transfer_shard(0, new.name)
-            tally.admin.transfer_shard(max(topic.queue_shards), old.name)
-
-            with pytest.raises(TallyError) as caught:
-                tally.admin.list_unfinished_messages("billing")
-            assert caught.value.name == "UPGRADE_UNFINISHED"
-
-            restart(cluster, old, CURRENT)
-            wait_for("the list", lambda: tally.admin.list_unfinished_messages("billing"))

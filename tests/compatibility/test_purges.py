@@ -1,39 +1,30 @@
-"""Purges and groups created in advance wait for the last node of 0.4.0, and then work on what it has stored."""
-
-from datetime import timedelta
+"""Purges and groups created in advance work on what 0.4.0 has stored."""
 
 import pytest
 
 from tallymq import Tally
-from tallymq.exceptions import UpgradeUnfinished
 from tests.compatibility.releases import VERSION_0_4, export
+from tests.compatibility.wire import HOUR_MS, Wire
 from tests.support.nodes import Cluster
-from tests.support.waiting import wait_for
+from tests.support.upgrades import CURRENT, SETTINGS, restart
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 
-def test_both_begin_once_the_last_node_is_upgraded(tmp_path, caplog):
-    with Cluster.create(tmp_path, 3) as cluster:
-        old = cluster.nodes[0]
+def test_they_work_after_the_upgrade(tmp_path):
+    with Cluster.create(tmp_path, 1, SETTINGS | {"shards": 1}) as cluster:
+        (old,) = cluster.nodes
         old.environment = export(VERSION_0_4, tmp_path / "release")
         cluster.start()
+        cluster.create_topic("orders", 1)
+        with Wire(cluster) as wire:
+            wire.publish("orders", 0, "now")
+            wire.publish("orders", 0, "later", delivery_times_ms=[wire.now_ms() + HOUR_MS])
+
+        restart(cluster, old, CURRENT)
         with Tally(cluster.url, timeout_s=60) as tally:
             admin = tally.admin
-            admin.create_topic("orders", queues=1)
-            tally.publish("orders", "now")
-            tally.publish("orders", "later", delay=timedelta(hours=1))
-            assert admin.create_group("billing", topic="orders").held_topics == ()
-            assert "holds no messages of orders" in caplog.text
-            assert [each.name for each in admin.list_topics(sizes=True)] == ["orders"]
-            with pytest.raises(UpgradeUnfinished):
-                admin.purge_topic("orders")
-
-            old.stop()
-            old.environment = {}
-            old.start()
-            old.wait_ready()
-            wait_for("version 15", lambda: admin.create_group("audit", topic="orders").held_topics, timeout_s=60)
+            assert admin.create_group("audit", topic="orders").held_topics == ("orders",)
             assert admin.purge_topic("orders").groups == {"audit": 1}
             by_time = admin.purge_topic("orders", delayed=True, since="1h ago")
             assert (by_time.messages, by_time.kept_undated) == (0, 1)

@@ -1,7 +1,5 @@
-"""Outbox rows enter their topic once beside released relays, during a rolling upgrade, and across a restore."""
+"""Outbox rows enter their topic once beside the last release's relay, in a rolling upgrade, and across a restore."""
 
-import functools
-import re
 import shutil
 import signal
 import subprocess
@@ -17,22 +15,15 @@ from tallymq.proto.messaging_pb2 import Record
 from tests.compatibility import tables
 from tests.compatibility.cli import Cli
 from tests.compatibility.internals import PRODUCER_ENGINE
-from tests.compatibility.releases import PROGRAM_S, VERSION_0_2, export, python_environment, soak_unless
+from tests.compatibility.releases import PROGRAM_S, export, python_environment
 from tests.service.features.backups.runbook import restore
 from tests.support.nodes import Cluster
-from tests.support.paths import ROOT
-from tests.support.releases import RELEASES
+from tests.support.releases import LATEST_RELEASE
 from tests.support.upgrades import CURRENT, POLL_S, SETTINGS, restart
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
-RELAYS = [(VERSION_0_2, "mode"), (VERSION_0_2, "command"), *((each, "fallback") for each in RELEASES[:2])]
-CASES = [
-    pytest.param(name, *relay, marks=tables.NEEDS.get(name, []) + soak_unless((name, relay) == ("sqlite", RELAYS[0])))
-    for name in ("sqlite", "postgresql", "mariadb")
-    for relay in RELAYS
-]
 INSERT = text(
     "INSERT INTO tallymq_outbox (producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, "
     "created_ms) VALUES (:name, :name, 1, '', :key, :record, 0, 0)"
@@ -69,14 +60,10 @@ class Outbox:
         return found
 
     @contextmanager
-    def relay(self, code, kind, *more, log=None):
-        url = self.engine.url
-        words = ["tests.compatibility.outbox_program", kind, self.name, self.cluster.url, url, *more]
-        if kind == "command":
-            plain = tables.plain_url(self.engine)
-            words = ["tallymq.cli", "--server", self.cli.server, "relay", plain, "--group", self.name]
+    def relay(self, code, *more):
+        words = ["tests.compatibility.outbox_program", self.name, self.cluster.url, self.engine.url, *more]
         command, environment = [sys.executable, "-m", *map(str, words)], python_environment(code)
-        with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stderr=log, text=True) as process:
+        with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, text=True) as process:
             try:
                 yield process
             finally:
@@ -84,7 +71,7 @@ class Outbox:
 
     def publish_and_die(self):
         """Run a current relay that is killed before it deletes its rows, and let its lease expire."""
-        with self.relay(CURRENT, "mode", PRODUCER_ENGINE) as process:
+        with self.relay(CURRENT, PRODUCER_ENGINE) as process:
             assert process.wait(PROGRAM_S) == -signal.SIGKILL
         tables.execute(self.engine, [f"UPDATE tallymq_relay SET until_ms = 1 WHERE producer_group = '{self.name}'"])
 
@@ -95,48 +82,24 @@ class Outbox:
 
 
 @pytest.fixture(scope="module")
-def code_of(tmp_path_factory):
-    return functools.cache(lambda release: export(release, tmp_path_factory.mktemp(release)))
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with Cluster.create(tmp_path_factory.mktemp("node"), 1, SETTINGS) as cluster:
-        cluster.start()
-        yield cluster
+def released(tmp_path_factory):
+    return export(LATEST_RELEASE, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture
-def engine(request, code_of, tmp_path):
-    """A database with the tables of 0.2.0."""
+def engine(request, released, tmp_path):
+    """A database with the tables of the last release."""
     name = getattr(request, "param", "sqlite")
     with tables.empty_database(name, tmp_path) as engine:
-        tables.migrate(code_of(VERSION_0_2), name, engine)
+        tables.migrate(released, name, engine)
         yield engine
-
-
-@pytest.mark.parametrize(("engine", "release", "kind"), CASES, indirect=["engine"])
-def test_a_released_relay_waits_until_a_dead_relays_shipment_is_deleted(node, engine, code_of, release, kind, tmp_path):
-    outbox, log = Outbox(node, engine, f"{engine.name}-{release}-{kind}"), tmp_path / "relay.txt"
-    outbox.insert(1, 2)
-    outbox.publish_and_die()
-    outbox.insert(3)
-    with log.open("w") as output, outbox.relay(code_of(release), kind, log=output):
-        wait_for("its attempt", lambda: "cannot be shipped from" in log.read_text() or not outbox.count())
-        assert (outbox.published(), outbox.count()) == ({"k": [1, 2]}, 3)
-        outbox.drain()
-        outbox.insert(4)
-        outbox.wait_until_shipped()
-        # On SQLite its attempts have stored half messages, which checks must roll back.
-        outbox.cli.run(f"transaction list --in-doubt --group {outbox.name}", until=lambda found: not found)
-    assert outbox.published() == {"k": [1, 2, 3, 4]}
 
 
 @pytest.mark.soak
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("engine", ["postgresql"], indirect=True)
-def test_relays_of_both_versions_share_a_table_during_a_rolling_upgrade(engine, code_of, tmp_path):
-    released, sent = code_of(VERSION_0_2), defaultdict(list)
+def test_relays_of_both_versions_share_a_table_during_a_rolling_upgrade(engine, released, tmp_path):
+    sent = defaultdict(list)
 
     def send(*clients):
         for client in clients:
@@ -151,31 +114,20 @@ def test_relays_of_both_versions_share_a_table_during_a_rolling_upgrade(engine, 
         outbox.wait_until_shipped()
         assert outbox.published() == sent
 
-    def has_source():
-        return bool(tables.column(engine, "SELECT 1 FROM tallymq_relay WHERE producer_group LIKE 'source %'"))
-
     with Cluster.create(tmp_path, 3, SETTINGS) as cluster:
         for node in cluster.nodes:
             node.environment = released
         cluster.start()
         outbox = Outbox(cluster, engine, "bank", queues=3)
-        with outbox.relay(released, "mode") as old, outbox.relay(CURRENT, "mode") as new:
+        with outbox.relay(released) as old, outbox.relay(CURRENT) as new:
             for node in cluster.nodes:
                 deliver(old, new)
                 deliver(new)
-                assert not has_source()
                 send(old, new)
                 restart(cluster, node, CURRENT)
-            # The pause lets the released relay give up the lease. The current one asks the cluster once a minute.
-            wait_for("the first shipment", lambda: deliver(new) or has_source(), PROGRAM_S, pause_s=3)
             deliver(old, new)
             new.communicate(timeout=PROGRAM_S)
             deliver(old)
-        assert node.stop() == 0
-        node.environment = released
-        node.start()
-        assert node.process.wait(PROGRAM_S) != 0
-        assert "this version of TallyMQ reads 10" in node.tail()
 
 
 @pytest.mark.soak
@@ -198,23 +150,3 @@ def test_a_shipment_that_was_not_deleted_is_in_a_restored_topic_once(engine, is_
         outbox.insert(4)
         outbox.drain()
         assert outbox.published() == {"k": [1, 2, 3, 4]}
-
-
-@pytest.mark.soak
-def test_an_outbox_is_unlocked_as_the_manual_says_after_the_nodes_went_back(engine, code_of, tmp_path):
-    page, log = (ROOT / "docs/upgrading-older.md").read_text(encoding="utf-8"), tmp_path / "relay.txt"
-    with Cluster.create(tmp_path, 1, SETTINGS) as cluster:
-        cluster.start()
-        (node,), outbox = cluster.nodes, Outbox(cluster, engine, "bank")
-        outbox.insert(1, 2)
-        outbox.publish_and_die()
-        node.kill()
-        shutil.rmtree(node.data)
-        node.environment = code_of(VERSION_0_2)
-        cluster.start()
-        outbox = Outbox(cluster, engine, "bank")
-        with log.open("w") as output, outbox.relay(CURRENT, "mode", log=output):
-            wait_for("its attempt", lambda: "does not support FenceSource" in log.read_text())
-            tables.execute(engine, re.findall(r"UPDATE tallymq_relay .*;", page))
-            outbox.wait_until_shipped()
-        assert outbox.published() == {"k": [1, 2]}

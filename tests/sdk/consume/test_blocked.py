@@ -23,8 +23,6 @@ from tallymq._inbox.keepalive import Keepalive
 from tallymq._inbox.sql import key_locks
 from tallymq.sagas import command_of
 from tallymq.sagas.client import lock_rows
-from tests.compatibility.releases import VERSION_0_6, export
-from tests.support.nodes import Cluster
 from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
 from tests.support.sdk.adapters import ADD, delivered, done, on_cursor
@@ -350,24 +348,3 @@ def test_the_wait_for_a_barrier_is_not_the_handlers_time(postgres_bank, memory_b
         tally.start()
         wait_for("the problem or a failure", lambda: tally.health().background_problems or "Timeout" in caplog.text)
         assert "HandlerTimeout" not in caplog.text
-
-
-@pytest.mark.soak
-@pytest.mark.needs_release
-@pytest.mark.needs_postgres
-@pytest.mark.usefixtures("hurried")
-def test_a_node_that_cannot_postpone_takes_no_attempt_either(postgres_bank, tmp_path):
-    attempts = []
-    with Cluster.create(tmp_path, 1) as cluster:
-        cluster.nodes[0].environment = export(VERSION_0_6, tmp_path / "release")
-        cluster.start()
-        cluster.create_topic("transfers")
-        with Tally(cluster.url, inbox=postgres_bank.url()) as tally, postgres_bank.connect() as holder:
-            tally.consumer("transfers", **OPTIONS)(lambda message, _db: attempts.append(message.attempt))
-            sent = tally.publish("transfers", 1)
-            holder.execute("INSERT INTO tallymq_inbox VALUES ('bank', %s, 'transfers', 0, 0, 0)", [sent.id])
-            tally.start()
-            wait_for("the problem", lambda: tally.health().background_problems)
-            holder.rollback()
-            wait_for("the call", lambda: attempts)
-    assert attempts == [1]

@@ -4,13 +4,11 @@ import pytest
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2_grpc
 from tallymq.proto import messaging_pb2 as pb
-from tests.compatibility.releases import export
 from tests.support.gateways import create_gateway, running_gateways
 from tests.support.machine import machine
 from tests.support.nodes import Cluster, Node
 from tests.support.operating import TOPIC, Operated, operating
 from tests.support.ports import free_port_before
-from tests.support.releases import FIRST_RELEASE
 from tests.support.secure import channel_of_loop
 from tests.support.service.running import SECONDS, batch, bodies
 from tests.support.waiting import until, wait_for
@@ -117,19 +115,3 @@ def test_a_local_cluster_takes_a_gateway_without_certificates(tmp_path):
             assert consume(gateway, 4) == ["a"] * 4
             (listed,) = Operated(tmp_path, through).ask("node", "list", "--gateways")
             assert listed["seen_by"] == ["node-1", "node-2", "node-3"]
-
-
-@pytest.mark.needs_release
-@pytest.mark.soak
-def test_it_says_that_a_released_node_is_too_old_and_serves_once_that_is_upgraded(tmp_path):
-    with Cluster.create(tmp_path, 1, SMALL) as cluster, Cluster([gateway := create_gateway(cluster)]):
-        (node,) = cluster.nodes
-        node.environment = export(FIRST_RELEASE, tmp_path / "release") | {"PYTHONSAFEPATH": "1"}
-        gateway.start()
-        cluster.start()
-        wait_for("the reason", lambda: "older version that needs an upgrade" in gateway.tail())
-        assert not gateway.is_ready()
-        assert (node.stop(), "Traceback" in node.tail(1_000)) == (0, False)
-        node.environment = {}
-        node.start()
-        gateway.wait_ready()

@@ -1,13 +1,14 @@
-"""A group leaves a topic only once no node of 0.8.0 is left. It then stays away, through crashes and a restore."""
+"""A cluster that is too old for a rolling upgrade says so, and gets every feature after a full stop."""
 
 import pytest
 
-from tallymq import Tally, TallyError
+from tallymq import Tally
 from tests.compatibility.cli import Cli
 from tests.compatibility.releases import VERSION_0_8, export
 from tests.service.features.backups.runbook import restore
 from tests.support.nodes import Cluster
-from tests.support.upgrades import CURRENT, SETTINGS, restart, spread_leaders
+from tests.support.releases import LATEST_RELEASE
+from tests.support.upgrades import CURRENT, SETTINGS, restart
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
@@ -33,30 +34,38 @@ def assert_only_orders_are_kept(tally):
     assert status.lag == MESSAGES
 
 
-@pytest.mark.parametrize(
-    "old_number",
-    [pytest.param(1, id="new metadata leader"), pytest.param(0, id="old metadata leader", marks=pytest.mark.soak)],
-)
-def test_it_is_refused_during_an_upgrade_and_survives_a_crash_after_it(tmp_path, old_number):
-    with Cluster.create(tmp_path, 3, TRIMMING) as cluster:
-        old = cluster.nodes[old_number]
-        old.environment = export(VERSION_0_8, tmp_path / "release")
-        cluster.start()
-        spread_leaders(cluster)
-        with (
-            Tally(cluster.url, timeout_s=60) as tally,
-            Tally(f"tally://{cluster.nodes[2].client_address}", forwarding="always", timeout_s=60) as forwarded,
-        ):
-            subscribe_and_fall_behind(tally)
-            with pytest.raises(TallyError) as caught:
-                forwarded.admin.leave_topic("shop", "clicks")
-            assert caught.value.name == "UPGRADE_UNFINISHED"
+def start_all(cluster, code):
+    for node in cluster.nodes:
+        if node.process is not None:
+            node.kill()
+        node.environment = code
+    cluster.start()
 
-            restart(cluster, old, CURRENT)
-            assert forwarded.admin.leave_topic("shop", "clicks").unread == MESSAGES
-            for node in cluster.nodes:
-                node.kill()
-            cluster.start()
+
+def test_a_held_cluster_of_0_8_refuses_a_rolling_upgrade_and_comes_up_after_a_full_stop(tmp_path):
+    old = export(VERSION_0_8, tmp_path / "old")
+    with Cluster.create(tmp_path, 3, TRIMMING | {"hold_upgrades": True}) as cluster:
+        start_all(cluster, old)
+        with Tally(cluster.url, timeout_s=60) as tally:
+            subscribe_and_fall_behind(tally)
+
+        first = cluster.nodes[0]
+        assert first.stop() == 0
+        first.environment = CURRENT
+        first.start()
+        wait_for("the reason", lambda: "'0.8.0', which is too old for a rolling upgrade" in first.log.read_text())
+        assert not first.is_ready()
+        # The attempt has changed no format.
+        restart(cluster, first, old)
+
+        start_all(cluster, CURRENT)
+        with Tally(cluster.url, timeout_s=60) as tally:
+            # This needs the minimum version, which 0.8.0 lacks.
+            assert tally.admin.leave_topic("shop", "clicks").unread == MESSAGES
+
+        # The hold has kept the formats of the last release.
+        start_all(cluster, export(LATEST_RELEASE, tmp_path / "last"))
+        with Tally(cluster.url, timeout_s=60) as tally:
             assert_only_orders_are_kept(tally)
 
 
