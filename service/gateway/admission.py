@@ -11,6 +11,7 @@ from typing import Annotated, Any
 from cryptography import x509
 from msgspec import Meta, Struct
 
+from tallymq._shared.cluster.upgrade import release_order
 from tallymq.raftlog.transport.handshake import ADDRESS_LENGTH_MAX
 from tallymq.raftlog.transport.tls import is_of_gateway
 from tallymq.service.auth.authority import UNREADABLE, fingerprint_of
@@ -18,6 +19,7 @@ from tallymq.service.auth.certificates import MAKE_CERTIFICATE
 from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access.authorizer import nodes_need_name
+from tallymq.service.version import RELEASE_MIN
 
 PROTOCOL_VERSION = 1
 
@@ -95,9 +97,11 @@ class Admission:
             raise GatewayRejected(f"a gateway needs a certificate of the cluster's authority: {MAKE_CERTIFICATE}")
 
     def check_hello(self, hello: GatewayHello, *, has_certificate: bool) -> None:
-        """Raise GatewayRejected if a gateway is meant for another cluster, or would weaken the rules for clients."""
+        """Raise GatewayRejected if a gateway is too old, is for another cluster, or would weaken the clients' rules."""
         if hello.protocol_version != PROTOCOL_VERSION:
             raise GatewayRejected(f"it uses link protocol {hello.protocol_version}, the node {PROTOCOL_VERSION}")
+        if release_order(hello.version) < release_order(RELEASE_MIN):
+            raise GatewayRejected(f"it runs TallyMQ {hello.version}, which is too old: install the nodes' version")
         if hello.cluster not in ("", self._cluster):
             raise GatewayRejected(f"it is for cluster {hello.cluster!r}, the node is in {self._cluster!r}")
         own, its = self._own, hello.clients
