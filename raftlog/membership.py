@@ -245,7 +245,7 @@ def changed(now: Configuration, change: Change, index: int) -> Configuration | C
 
 def _bound(now: Configuration, change: Bind) -> Configuration | ChangeRejection:
     if len(now.voters) > VOTERS_MAX:
-        # Earlier versions allowed more bootstrap members than a configuration entry can list.
+        # Stored data: early releases allowed more bootstrap members than a configuration entry can list.
         return ChangeRejection.TOO_MANY_VOTERS
 
     def bound(place: Place) -> Place:

@@ -273,9 +273,9 @@ groups:
           description: >-
             `tallymq group unfinished GROUP` shows the keys and their last errors. Fix the cause, then run
             `tallymq group retry GROUP`. Messages without attempts left are in `tallymq dead-letter list GROUP TOPIC`.
-      # A planned wait, a pause or a rate limit makes nothing overdue. Nodes before 0.8.0 export only the lag.
+      # A planned wait, a pause or a rate limit makes nothing overdue.
       - alert: TallyMQGroupBehind
-        expr: max by (job, group, topic) (tallymq_group_overdue_seconds or tallymq_group_lag_seconds) > 900
+        expr: max by (job, group, topic) (tallymq_group_overdue_seconds) > 900
         for: 1m
         labels:
           severity: ticket

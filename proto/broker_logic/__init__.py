@@ -1,7 +1,5 @@
 """A broker's logic as plain functions and values, shared by the server and `memory://`.
 
-Its names of 0.7.0 stay importable, and whatever is added here is internal.
-
 A request passes through `decoding` (protobuf to the values of `model`), `validation` and `batches` (limits, which raise
 `errors.Refused`), `translation` (values to state machine commands, and results to values) and `encoding` (values to
 protobuf). `topics` and `groups` do the same for administration. Nothing here does I/O, reads a clock or needs more

@@ -29,7 +29,7 @@ def update_of(request: pb.UpdateGroupRequest) -> UpdateGroup:
     if per_hour := request.options.max_rate_per_hour:
         given.setdefault("max_rate", rate_per_second(per_hour))
     elif "max_rate" in given:
-        # That clears the hourly rate anyway, and nodes before 0.7.0 accept the command without it.
+        # That clears the hourly rate anyway.
         given.pop("max_rate_per_hour", None)
     return UpdateGroup(request.name, GroupOptions(request.topic, **given), tuple(given))
 

@@ -32,7 +32,7 @@ class ShardClock:
 
     @property
     def records_steps(self) -> bool:
-        """Whether state machine version 14 is in force on the shard."""
+        """Whether the shard records steps of its time. Stored data: an old shard does not until it is raised."""
         return versioning.known(reading(self._replica.view)) >= TIME_STEPS_VERSION
 
     @property

@@ -83,6 +83,7 @@ class DirectoryIdentity:
                 f"The data directory {self.folder} was made with shards = {shard_count}, the settings say "
                 f"{self.shard_count}: set it back; `tallymq shard add` adds shards, and the setting stays as it was."
             )
+        # Stored data: the identity file has the replication factor as `copies`.
         self._check_replication_factor(VOTERS_MAX if found["format"] == FORMAT_VERSION else found.get("copies"))
         self._check_bootstrap_members(found.get(_BOOTSTRAP_MEMBERS))
         return True

@@ -8,7 +8,7 @@ a torn tail. The high mark lets recovery detect that case.
   that depends on it is acknowledged. A missing or shortened segment is therefore always detected.
 - The position is written before a group commit is acknowledged, but synced in the background. It is exact after the
   process has died, and may lag after a power cut.
-- A log without a valid mark is trusted: an earlier version wrote it, or the mark is the file that was damaged.
+- A log without a valid mark is trusted: the mark may be the file that was damaged. Stored data: early logs have none.
 
 The file has two blocks, each with a copy of the mark, and the copy with the higher position counts. While one block is
 being synced, the position is written to the other, because some file systems make a write wait for a block that is on

@@ -47,7 +47,7 @@ class PeerSetups:
             async with asyncio.timeout(timeout_s):
                 setup: NodeSetup = await self._rpc.call(peer, METHOD, DESCRIBE)
         except (Refused, TimeoutError):
-            # The peer has just failed, or runs an earlier release.
+            # The peer has just failed.
             return None
         return setup
 

@@ -85,7 +85,7 @@ class SignerAnnouncements:
                     await self._changed.wait()
 
     async def _tell(self, peer: str) -> None:
-        # A peer that has disconnected, or runs an earlier release, learns it from the next hello.
+        # A peer that has disconnected learns it from the next hello.
         with suppress(Refused):
             await self._rpc.call(peer, METHOD, ANNOUNCE, self._can_sign)
 

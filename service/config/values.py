@@ -65,7 +65,7 @@ def parse_address(value: object) -> Address | None:
 def read_address(value: object, default_port: int | None = None) -> Address:
     """Return HOST:PORT or tally://HOST:PORT as an address; the URL may omit a `default_port`. Raises BadValue."""
     text = trimmed(value) if isinstance(value, str) else ""
-    # Earlier versions took the scheme for part of an IPv6 host, and `--join` wrote [tally://host]:port to node.toml.
+    # Stored data: the `--join` of early releases wrote [tally://host]:port to node.toml.
     text = re.sub(rf"^\[({SCHEME}[^:\]]+)\]", r"\1", text)
     if text.lower().startswith(SCHEME):
         text = text[len(SCHEME) :].rstrip("/")
@@ -104,8 +104,8 @@ def read_path(text: str) -> Path:
 def is_in_use_literally(text: str) -> bool:
     """Return whether a path would be rewritten, but names a file or a non-empty directory exactly as it is written.
 
-    Earlier versions took every path literally, so `~/data` put a node's data below a directory named `~`. Such a node
-    must keep its data and not start empty somewhere else.
+    Stored data: early releases took every path literally, so `~/data` put a node's data below a directory named `~`.
+    Such a node must keep its data and not start empty somewhere else.
     """
     if not (text.startswith(("~", "$")) or text != trimmed(text)) or not os.path.lexists(text):
         return False

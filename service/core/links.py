@@ -32,7 +32,7 @@ class LinkMap:
         self.missing_ms: dict[Link, int] = {}
         """For how long each missing link has been missing."""
         self.fully_linked: frozenset[str] = frozenset()
-        """The nodes that report a link to every running node. A node of 0.8.0 or earlier reports nothing."""
+        """The nodes that report a link to every running node."""
         self._since_ms: dict[Link, int] = {}
         self._last_cut_ms: dict[str, int] = {}
 

@@ -36,7 +36,7 @@ class MemberVersions:
 
     @property
     def are_formats_known(self) -> bool:
-        """False while the cluster is new, or this replica is. The first release had no hold, and counts as new."""
+        """False while the cluster is new, or this replica is. Stored data: that of `f879a525` counts as new."""
         return recorded_version(self._metadata.view) >= REFUNDS_VERSION
 
     @property

@@ -55,7 +55,7 @@ class RouteUpdate(Struct, frozen=True):
     is_partial: bool = False
     """Whether the sender has a cut link, and so may not know every leader."""
     running_nodes: frozenset[str] = frozenset()
-    """See `LinkMap.running`. A node of 0.9.0 or earlier names none."""
+    """See `LinkMap.running`."""
 
 
 class RouteSource:

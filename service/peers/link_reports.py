@@ -1,6 +1,6 @@
 """Tells each peer which nodes this one is connected to, and keeps `Cluster.links` current from the peers' reports.
 
-A node reports when its connections change, so a healthy cluster sends nothing. Older nodes ignore the reports.
+A node reports when its connections change, so a healthy cluster sends nothing.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from tallymq.raftlog.node.reclaimer import Reclaimer
 from tallymq.raftlog.node.scrubber import Scrubber
@@ -63,8 +63,8 @@ def _add_shard_gauges(metrics: Metrics, cluster: Cluster, sessions: Sessions, co
 
     metrics.gauge("tallymq_transactions_in_doubt", "Undecided transactions", in_doubt)
     metrics.gauge("tallymq_transactions_unanswered", "Transactions with 15 unanswered checks in a row", unanswered)
-    for name in ("tallymq_resolutions_undelivered_seconds", "tallymq_resolutions_untold_seconds"):
-        metrics.gauge(name, "Age of the oldest decision not yet delivered to a participant", undelivered)
+    oldest = "Age of the oldest decision not yet delivered to a participant"
+    metrics.gauge("tallymq_resolutions_undelivered_seconds", oldest, undelivered)
     metrics.gauge("tallymq_shard_leads", "1 if this node leads the shard", leads)
     metrics.gauge("tallymq_shard_has_leader", "1 if this node knows the shard's leader", led)
     metrics.gauge("tallymq_shard_applied_index", "Highest Raft index applied here", applied)
@@ -130,12 +130,6 @@ def add_capacity_metrics(metrics: Metrics, settings: ServerSettings, traffic: Tr
     metrics.gauge("tallymq_disk_free_min_bytes", limit, lambda: [({}, settings.free_bytes_min)])
 
 
-def _add_count(metrics: Metrics, name: str, released_name: str, help_text: str, read: Callable[[], float]) -> None:
-    """Register a counter, and the gauge that the first release exported in its place."""
-    metrics.total(name, help_text, read)
-    metrics.gauge(released_name, help_text, lambda: [({}, read())])
-
-
 def _add_disk_gauges(metrics: Metrics, cluster: Cluster) -> None:
     host = cluster.host
     free = "Free space on the disk of the data directory"
@@ -161,20 +155,20 @@ def _add_retention_gauges(metrics: Metrics, cluster: Cluster, retention: Mapping
 
     metrics.gauge("tallymq_oldest_needed_index", "Oldest Raft index whose bytes are needed, 0 if none is", oldest)
     metrics.gauge("tallymq_retention_held_messages", "Messages past their retention that are kept for a reader", held)
-    names = "tallymq_retention_trimmed_batches", "tallymq_trimmed_batches"
-    trimmed = "Batches trimmed since the start"
-    _add_count(metrics, *names, trimmed, lambda: sum(each.trimmed_batches for each in retention.values()))
+    metrics.total(
+        "tallymq_retention_trimmed_batches",
+        "Batches trimmed since the start",
+        lambda: sum(each.trimmed_batches for each in retention.values()),
+    )
 
 
 def add_log_gauges(metrics: Metrics, figures: Reclaimer) -> None:
     """Register the gauges of log space."""
     metrics.gauge("tallymq_log_bytes", "Disk space used by the log", lambda: [({}, figures.log_bytes)])
-    names = "tallymq_log_reclaimed_bytes", "tallymq_log_freed_bytes"
-    _add_count(metrics, *names, "Log space reclaimed since the start", lambda: figures.freed_bytes)
+    metrics.total("tallymq_log_reclaimed_bytes", "Log space reclaimed since the start", lambda: figures.freed_bytes)
     replayed = "Log replayed at the start"
     metrics.gauge("tallymq_log_start_read_bytes", replayed, lambda: [({}, figures.start_read_bytes)])
-    names = "tallymq_log_compacted_bytes", "tallymq_log_carried_bytes"
-    _add_count(metrics, *names, "Bytes copied by segment compaction", lambda: figures.compacted_bytes)
+    metrics.total("tallymq_log_compacted_bytes", "Bytes copied by segment compaction", lambda: figures.compacted_bytes)
     metrics.gauge(
         "tallymq_log_damaged_segment",
         "Log segment kept because live data in it is damaged, 0 if there is none",
@@ -184,13 +178,8 @@ def add_log_gauges(metrics: Metrics, figures: Reclaimer) -> None:
 
 def add_scrub_gauges(metrics: Metrics, scrub: Scrubber, repair: HostSnapshots) -> None:
     """Register the gauges of scrubbing and repair."""
-    _add_count(
-        metrics, "tallymq_scrubbed_bytes", "tallymq_scrub_read_bytes", "Log bytes scrubbed", lambda: scrub.read_bytes
-    )
-    names = "tallymq_damaged_bodies", "tallymq_scrub_damaged_bodies"
-    _add_count(metrics, *names, "Damaged bodies found", lambda: scrub.damaged_bodies)
-    names = "tallymq_body_repairs", "tallymq_repaired_bodies"
-    _add_count(metrics, *names, "Damaged bodies repaired from other replicas", lambda: repair.repaired_bodies)
+    metrics.total("tallymq_scrubbed_bytes", "Log bytes scrubbed", lambda: scrub.read_bytes)
+    metrics.total("tallymq_damaged_bodies", "Damaged bodies found", lambda: scrub.damaged_bodies)
+    metrics.total("tallymq_body_repairs", "Damaged bodies repaired from other replicas", lambda: repair.repaired_bodies)
     finished = "When the last full scrub ended, Unix time, 0 if none has"
-    for name in ("tallymq_scrub_finished_timestamp_seconds", "tallymq_scrub_finished_seconds"):
-        metrics.gauge(name, finished, lambda: [({}, scrub.finished_ms / 1000)])
+    metrics.gauge("tallymq_scrub_finished_timestamp_seconds", finished, lambda: [({}, scrub.finished_ms / 1000)])

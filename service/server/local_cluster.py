@@ -182,7 +182,7 @@ def check_fixed_settings(settings: ServerSettings, nodes: Sequence[ServerSetting
             )
         return
     for key in FIXED:
-        # A file from an older version lacks the settings that were added since.
+        # Stored data: a file from an older version lacks the settings that were added since.
         before, after = made.get(key, getattr(_defaults(), key)), getattr(nodes[0], key)
         if before != (after if isinstance(after, int) else str(after)):
             name = next(setting.name for setting in SETTINGS if setting.key == key)

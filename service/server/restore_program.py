@@ -75,6 +75,7 @@ def run(given: argparse.Namespace, settings: ServerSettings) -> int:
         return FAILURE
     for line in remarks:
         say(line)
+    # Stored data: such a backup gets a newer format, so that its age expires nothing.
     lacks_jumps = max(shard.state_format for shard in manifest.shards) < JUMPS_FORMAT
     if lacks_jumps and needs_jump(max(shard.time_ms for shard in manifest.shards), epoch):
         say("Versions before 0.4.0 cannot open the restored data. To go back to one, restore with that version.")

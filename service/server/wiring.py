@@ -215,7 +215,7 @@ class Parts:
         return admin
 
     def _overload_stage(self) -> int:
-        """The memory alarm sheds normal topics too. The health checks of earlier releases call that stage a problem."""
+        """The memory alarm sheds normal topics too."""
         stage = Stage.SHED_NORMAL if self.memory.is_raised else self.data.admission.policy.stage
         return stage.value
 

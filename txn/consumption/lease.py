@@ -210,7 +210,7 @@ def _lease_in_turn(
     has_turns = cursor.waiting > 0 and versioning.known(draft) >= TURNS_VERSION
     refunded: list[LeasedSpan] = []
     if has_turns:
-        # Older replicas lease refunded and due messages in one pass. That takes more if a range fits only in part.
+        # Stored data: older entries lease refunded and due messages in one pass, which takes more of a partial range.
         cursor, refunded = _lease_waiting(draft, cursor_id, cursor, template, budget, until_ms=REFUND_DUE_MS)
     if cursor.is_turn_of_new:
         cursor, fresh = _lease_at_cursor(draft, command, cursor_id, cursor, queue, template, budget)
@@ -290,6 +290,7 @@ def _new_cursor(
     epochs = kept_epochs(draft, keys.cursor_id_of(queue.topic_id, number, group.number))
     cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key, epochs=epochs)
     cursor = unhandled.under_filter(replace(cursor, skipped=unhandled.added((), [(0, start)])), group)
+    # Stored data: older entries start the tokens of other cursors at 0.
     if queue.ordered_by_key or group.deletion or versioning.known(draft) >= MONOTONIC_TOKENS_VERSION:
         # A token that was issued for a deleted group or topic must not be valid for a new one of the same name.
         return replace(cursor, lease_last=key_lock.first_token(jumps.rising_ms(draft)))
@@ -346,6 +347,7 @@ def _lease_waiting(
 
 def _postponed_until_ms(draft: Draft, in_flight: InFlightRange) -> int:
     """Return when a due range's last postponement ended, or 0. Without it, a running poll would look overdue."""
+    # Stored data: older entries do not record the end of a postponement.
     if in_flight.is_postponed and versioning.known(draft) >= TURNS_VERSION:
         return in_flight.due_ms
     return in_flight.postponed_until_ms
@@ -491,6 +493,7 @@ def _new_per_key(draft: Draft, cursor: CursorState, budget: ReadBudget, backlog:
     each run is therefore blocked, and comes later with a due message.
     """
     do_keys_compete = cursor.is_turn_of_new or backlog > key_lock.SCANNED_MAX
+    # Stored data: older entries give a key its whole run.
     if budget.key_records > 1 and do_keys_compete and versioning.known(draft) >= TURNS_VERSION:
         return 1
     return budget.key_records

@@ -67,8 +67,8 @@ def needs_jump(newest_ms: int, epoch: int) -> bool:
 
 def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, repairs: Repairs) -> None:
     """Store the epoch and the jump to it, in the metadata shard last: its record marks the whole run as complete."""
-    # Epochs need version 11, and jumps 14. Newer ones than the data has are left to the running cluster, which may hold
-    # upgrades. Each node restores by itself, so a setting must not decide here: the replicas would differ.
+    # Stored data: old data is raised as far as its epoch and its jump need. The rest is left to the running cluster,
+    # which may hold upgrades. Each node restores by itself, so a setting must not decide: the replicas would differ.
     newest_ms = max(shard.last_ms for shard in shards)
     needed = TIME_STEPS_VERSION if needs_jump(newest_ms, shards[0].epoch) else REFUNDS_VERSION
     version = max(needed, *(recorded_version(shard.view) for shard in shards))

@@ -105,6 +105,7 @@ def jump_to_epoch(draft: Draft, last_ms: int) -> None:
 
 def _new_grace_ms(draft: Draft, command: StepTime) -> int | None:
     """Return the wait after a new jump, or None before the state machine version that stores it."""
+    # Stored data: older entries store no wait.
     if draft.machine_version() < PURGES_VERSION:
         return None
     grace_ms = GRACE_MS * (command.to_ms - command.from_ms) // FULL_GRACE_JUMP_MS
@@ -247,7 +248,7 @@ def _move_will(draft: Draft, key: bytes, work: _Rescheduling) -> None:
     assert pending is not None, "the key was just read"
     sessions.put_will(draft, key, replace(pending, due_ms=_moved_ms(pending.due_ms, work)))
     if draft.machine_version() >= TURNS_VERSION:
-        # Replacing the will has deducted it from its tenant's usage. Older replicas leave it so.
+        # Replacing the will has deducted it from its tenant's usage. Stored data: older entries leave it so.
         sessions.recount(draft, layout.SESSIONS + layout.session_of_will(key))
 
 

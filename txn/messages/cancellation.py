@@ -71,6 +71,7 @@ def queue_of(draft: Draft, message_id: bytes) -> int:
 def purge(draft: Draft, state: QueueState, key: bytes, delayed: DelayedState) -> QueueState:
     """Cancel all records of the DelayedState at `key`. Return its queue, which the caller must store."""
     records = bits.unpack(delayed.selected)
+    # Stored data: older entries remember each purged id by itself.
     if draft.machine_version() < PURGED_SPANS_VERSION:
         return _cancel_records(draft, state, key, delayed, records)
     purged_ids.add(draft, key, delayed)

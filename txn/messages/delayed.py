@@ -43,6 +43,7 @@ def delay(
     reference = source.reference
     delayed_records = 0
     is_indexed = delayed_index.is_enabled(draft)
+    # Stored data: older entries store no time of publication.
     stores_publish_time = draft.machine_version() >= PURGES_VERSION
     for due_ms, selected in later.items():
         key = keys.delayed_key(queue_id, due_ms, reference.index, reference.batch)

@@ -1,8 +1,9 @@
 """The index from a delayed message's id to the key of its DelayedState, so that a cancellation takes two reads.
 
-The index exists from state machine version 11 on. A timer adds the messages that were delayed before the upgrade, a
-chunk at a time. An index entry is kept for `KEPT_MS` after its message was delivered or cancelled, so that a late
-cancellation can be told what happened.
+An index entry is kept for `KEPT_MS` after its message was delivered or cancelled, so that a late cancellation can be
+told what happened.
+
+Stored data: the index exists from `REFUNDS_VERSION` on. A timer adds what was delayed before, a chunk at a time.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ DELIVERY_AHEAD_MS_MAX = 366 * 24 * 60 * 60 * 1000
 ACCEPTED_AHEAD_MS_MAX = DELIVERY_AHEAD_MS_MAX + 60_000
 """The limit that is enforced. The extra minute lets a client whose clock is slightly ahead use the longest delay."""
 OLD_DELIVERY_AHEAD_MS_MAX = 40 * 24 * 60 * 60 * 1000
-"""The limit before state machine version 11."""
+"""Stored data: the limit for the entries before `REFUNDS_VERSION`."""
 _PUBLISHES = frozenset((Publish, PublishOnce, PublishEach))
 
 

@@ -79,6 +79,7 @@ def delete_user(draft: Draft, command: DeleteUser) -> Done | Rejection:
     """Delete a user with its keys, grants and quotas, and orphan its webhooks and mirrors."""
     name = command.name
     result = Rejection.UNKNOWN_USER if _user(draft, name) is None else _store(draft, name, UserState())
+    # Stored data: older entries leave the user's quotas, webhooks and mirrors.
     if not isinstance(result, Rejection) and versioning.known(draft) >= ACCOUNTING_VERSION:
         drop_quotas(draft, name)
         owners.orphan(draft, lambda owner: owner == name)
@@ -158,6 +159,7 @@ def _add_key(draft: Draft, name: str, user: UserState, key: AccessKey, *, is_lim
             user = replace(user, keys=tuple(each for each in user.keys if not 0 < each.expires_ms <= now_ms))
         if len(user.keys) >= KEYS_MAX:
             return Rejection.TOO_MANY_KEYS
+        # Stored data: older entries give a user no id.
         if not user.created_ms and versioning.known(draft) >= ACCOUNTING_VERSION:
             user = replace(user, id=draft.index)
         added = replace(key, created_ms=draft.stamped_ms)

@@ -23,7 +23,7 @@ TENANTS_MAX = 1_000
 USERS_WITH_QUOTAS_MAX = 7_000
 """Every user can have the default quotas, and some names need no user."""
 OLD_USERS_WITH_QUOTAS_MAX = 2_000
-"""The limit before state machine version 12."""
+"""Stored data: the limit for the entries before `ACCOUNTING_VERSION`."""
 TENANT_USERS_MAX = 500
 """Keeps the administrators of one tenant from using up the cluster's users."""
 GROUP_NAME_BYTES = 64
@@ -56,12 +56,13 @@ def count_group_name(draft: Draft, name: str) -> None:
     """Count a group name against its tenant, until its tombstone is removed."""
     tenant = tenant_subject(name)
     exists = bool(tenant) and draft.get(keys.quota_key(tenant), Quotas) is not None
+    # Stored data: older entries count no names.
     if exists and versioning.known(draft) >= ACCOUNTING_VERSION:
         usage.add(draft, keys.group_names_key(tenant), GROUP_NAME_BYTES + len(name))
 
 
 def release_group_name(draft: Draft, name: str) -> None:
-    """Stop counting a group name. One from before version 12 or from an earlier tenant was never counted."""
+    """Stop counting a group name. One from an earlier tenant was never counted. Stored data: nor was an old one."""
     key = keys.group_names_key(tenant_subject(name))
     usage.add(draft, key, -min(GROUP_NAME_BYTES + len(name), usage.read(draft, key)))
 
@@ -118,6 +119,7 @@ def delete(draft: Draft, command: DeleteTenant) -> Done | Rejection:
     for key, _ in found:
         draft.delete(key)
     _count(draft, tenants=-1, users=1 - len(found))
+    # Stored data: older entries record no deletion.
     if versioning.known(draft) >= ACCOUNTING_VERSION:
         deletions.record(draft, deletions.TENANTS, command.subject)
         draft.delete(keys.group_names_key(command.subject))

@@ -20,9 +20,10 @@ from tallymq.txn.model.types import ACCOUNTING_VERSION, REFUNDS_VERSION
 def raise_version(draft: Draft, command: RaiseVersion) -> Done:
     """Record the version, unless a higher one is already recorded."""
     if command.version >= REFUNDS_VERSION > known(draft):
+        # Stored data: earlier versions did not index delayed messages.
         delayed_index.begin(draft)
     if command.version >= ACCOUNTING_VERSION > known(draft):
-        # Earlier versions left the webhooks of a deleted user as they were.
+        # Stored data: earlier versions left the webhooks of a deleted user as they were.
         owners.orphan(draft, lambda owner: owners.is_gone(draft, owner))
     if command.version > known(draft):
         draft.put(keys.MACHINE_VERSION, VersionState(command.version))

@@ -96,6 +96,7 @@ def delete(draft: Draft, command: DeleteWebhook) -> Done | Rejection:
 
 def _owned_by(draft: Draft, webhook: Webhook, owner: str) -> Webhook:
     # The owner may have been deleted since its call was authorized.
+    # Stored data: older entries orphan no webhook.
     is_orphaned = versioning.known(draft) >= ACCOUNTING_VERSION and owners.is_gone(draft, owner)
     return replace(webhook, owner=owner, is_orphaned=is_orphaned)
 

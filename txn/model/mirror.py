@@ -89,7 +89,7 @@ class MirrorPosition(Struct, frozen=True):
     highest_ms: int = 0
     """The latest time at which a copied batch had become visible at the source."""
     disorder: Disorder | None = None
-    """No command's result may depend on this field or the previous one, because versions before 0.5.0 drop both."""
+    """Stored data: releases before 0.5.0 dropped this field and the previous one, so no result may depend on them."""
 
 
 class Finished(Struct, frozen=True):

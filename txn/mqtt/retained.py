@@ -20,6 +20,7 @@ def retain(draft: Draft, command: RetainMqttMessage) -> Done | Rejection:
     topic = draft.get(keys.topic_key(command.topic), TopicState)
     if topic is None:
         return Rejection.UNKNOWN_TOPIC
+    # Stored data: older entries delete no retained message of a paused topic.
     if topic.options.paused and (command.message or versioning.known(draft) < ACCOUNTING_VERSION):
         return Rejection.TOPIC_PAUSED
     place = key(layout.RETAINED, topic.topic_id) + command.name.encode()

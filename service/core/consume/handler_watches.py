@@ -72,7 +72,7 @@ class HandlerWatches:
                     async with asyncio.timeout(2 * WAIT_MS / 1_000):
                         conflict = await self._call(*key, wait_ms)
             except (Refused, TimeoutError):
-                # The leader may be unreachable, or run an older version. The consumers continue without the report.
+                # The leader may be unreachable. The consumers continue without the report.
                 await asyncio.sleep(RETRY_S)
             else:
                 for listener in watch.listeners:

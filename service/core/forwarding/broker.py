@@ -377,7 +377,7 @@ class ForwardingBroker:
         principal, ranges = arguments["principal"], arguments["ranges"]
         check_ranges(ranges)
         if "reason" in arguments:
-            # A leader before 0.4.0 would refuse a long reason instead of clipping it.
+            # The leader would clip it too, so the rest need not travel.
             arguments = {**arguments, "reason": clipped(arguments["reason"], REASON_BYTES_MAX)}
         topics = {name: await self.topic(principal, name) for name in {leased.topic for leased in ranges}}
         by_shard = defaultdict[int, list[int]](list)

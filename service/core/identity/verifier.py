@@ -49,7 +49,7 @@ class Verifier:
         self._unreadable: set[str] = set()
         """The keys whose secrets were logged as undecryptable."""
         self.expiring_login = Signal[[Principal]]()
-        """Gets the holder of each valid credential that has an expiry, also from the console and older gateways."""
+        """Gets the holder of each valid credential that has an expiry, also from the console and gateways."""
         self._catching_up: asyncio.Task[bool] | None = None
 
     def start(self) -> None:

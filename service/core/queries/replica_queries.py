@@ -212,7 +212,10 @@ def group_page(shard: Shard, after: str) -> list[GroupRecord]:
 def group_queues(
     shard: Shard, group: str, after_topic: str, after_queue: int
 ) -> list[tuple[QueueInfo, GroupQueueInfo | None]]:
-    """Return a page of a shard's queues after the given one, each with the group's position if it has one."""
+    """Return a page of a shard's queues after the given one, each with the group's position if it has one.
+
+    Only the last release still has a call of this.
+    """
     page = lookup.queues(shard.view, after_topic, after_queue, POSITIONS_AT_ONCE)
     return [(info, lookup.group_queue(shard.view, group, info.topic, info.queue)) for info in page]
 

@@ -40,7 +40,7 @@ def leaderless_shards(topic: TopicInfo, directory: Directory) -> frozenset[int]:
 
 
 def current_layout(topic: TopicInfo, directory: Directory) -> str:
-    """Return a topic's encoded layout. It is empty if it would change nothing, because older servers reject layouts."""
+    """Return a topic's encoded layout. It is empty if it would change nothing."""
     if topic.ordered_by_key:
         # Every message has a key, and a key never changes shards.
         return ""

@@ -413,7 +413,7 @@ def _request(request_id: str, group: str, messages: Sequence[Message], records: 
     for message, encoded in zip(messages, records, strict=True):
         record = messaging_pb2.Record.FromString(encoded)
         if message.derived_from:
-            # The headers of a derived id come last. They depend on the time, and an older server leaves them out.
+            # The headers of a derived id come last. They depend on the time, so a retry has others.
             del record.headers[len(message.headers) :]
         content.append((message.topic, record))
     return request_of(request_id, fingerprint(group, content))

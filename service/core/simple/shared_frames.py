@@ -130,9 +130,8 @@ class SharedFrames:
 
 
 def as_batched(request: Request) -> Request:
-    """Return the request with the fingerprint that it has in a batch's frame. Shards store it, so it must not change.
+    """Return the request with the fingerprint that it has in a batch's frame.
 
-    A server before 0.7.0 would answer a retry with the frame's first record, which is another transaction. The
-    different fingerprint makes it fail with REQUEST_ID_REUSED instead.
+    Stored data: shards have remembered such requests under this second hash since 0.7.0, so it must not change.
     """
     return replace(request, fingerprint=hashlib.sha256(request.fingerprint).digest()[:FINGERPRINT_BYTES])

@@ -93,7 +93,7 @@ class Assigner:
     ) -> dict[str, Job | None]:
         """Return what a worker is to run, by ID; None for what it already runs. Only servers can call this.
 
-        A worker that `holds_orphans` only reports their status and metrics. One of the second release would run them.
+        A worker that `holds_orphans` only reports their status and metrics.
         """
         await self._catch_up()
         await self._record_disabled(running)

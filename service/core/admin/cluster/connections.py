@@ -101,7 +101,7 @@ class ConnectionAdmin:
         return Closed(sum(filter(None, counts)), _missing(servers, counts))
 
     async def expiring(self, *, asks_nodes: bool) -> list[ExpiringCredential]:
-        """Return the uses that this node and its gateways remember. A server before 0.9.0 adds none."""
+        """Return the uses that this node and its gateways remember."""
         servers = self._servers(ConnectionFilter()) if asks_nodes else [self._cluster.node, *self._others.gateways()]
         answers = await asyncio.gather(*(self._ask(each, Clients.expiring) for each in servers))
         return [use for answer in answers for use in answer or ()]

@@ -88,7 +88,7 @@ def by_slot(samples: Sequence[Sample]) -> dict[int, Sample]:
 
 
 async def _ask_each(nodes: Survey, ask: Callable[[str], Awaitable[_Answer]]) -> Mapping[str, _Answer]:
-    """Return the answers by node, without those that fail: a node of an older version lacks these calls."""
+    """Return the answers by node, without those that fail."""
     answers = {}
 
     async def try_one(node: str) -> None:
