@@ -41,6 +41,16 @@ SURFACE = {
         *("Way", "Way.OUTBOX", "Way.SERVICE", "types.Way", "types.Way.OUTBOX", "types.Way.SERVICE", "django.Sent.way"),
     )
 }
+SURFACE |= {
+    f"metric tallymq_{name}{part}": f"`tallymq_{name}`"
+    for name in (
+        *("log_freed_bytes", "log_carried_bytes", "trimmed_batches", "scrub_read_bytes", "scrub_damaged_bodies"),
+        *("repaired_bodies", "scrub_finished_seconds", "resolutions_untold_seconds"),
+    )
+    for part in ("", " labels")
+}
+# A leader set it only beside nodes of the first release.
+SURFACE["peer call admin.groups.put_group result $.group_wide"] = "A rolling upgrade works only from 0.10.0"
 """The step for each fact of the last release's surface that has changed."""
 
 
