@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal
+from typing import Literal, Protocol
 from weakref import WeakSet
 
 from tallymq._base.callables import is_async
@@ -17,12 +17,20 @@ from tallymq._inbox.inbox import Sender
 from tallymq._inbox.keepalive import Keepalive
 from tallymq.types import Retry
 
-if TYPE_CHECKING:
-    from tallymq._consume.handlers import Worker
-
 Handler = Callable[..., object]
 Ordered = Literal["key"] | None
 Outcome = Literal["applied", "duplicate", "failed", "rejected"]
+
+
+class Peer(Protocol):
+    """A worker, as the other consumers of its database see it when they lack a connection."""
+
+    is_in_handler: bool
+
+    @property
+    def keeps_connection(self) -> bool: ...
+
+    async def spare_connection(self, on_spared: Callable[[], None]) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +78,7 @@ class ConsumerSpec:
     interceptor: Interceptor | None = None
     keepalive: Keepalive | None = None
     pool_queue: PoolQueue | None = None
-    peers: WeakSet[Worker] = field(default_factory=WeakSet, compare=False)
+    peers: WeakSet[Peer] = field(default_factory=WeakSet, compare=False)
     """The workers of all the client's consumers that have the same `source`."""
     on_outcome: Callable[[Outcome, int], None] | None = None
     """Called on the loop with an outcome and a number of messages, once their transaction has ended."""

@@ -25,7 +25,7 @@ from tallymq._consume.interceptor import Consuming, Interceptor
 from tallymq._consume.isolation import Isolation
 from tallymq._consume.pool_queue import PoolQueue
 from tallymq._consume.puller import Puller, PullSpec
-from tallymq._consume.spec import ConsumerSpec
+from tallymq._consume.spec import ConsumerSpec, Peer
 from tallymq._db.background_sql import HANGING_MAX, BackgroundSql
 from tallymq._db.identity import Identity
 from tallymq._db.sources import Source
@@ -172,7 +172,7 @@ class Runtime:
         self._background_start = BackgroundStart()
         self._broker_watch: asyncio.Task[None] | None = None
         self._pool_queues: dict[object, PoolQueue] = {}
-        self._peers: defaultdict[object, WeakSet[Worker]] = defaultdict(WeakSet)
+        self._peers: defaultdict[object, WeakSet[Peer]] = defaultdict(WeakSet)
         self._health_server: asyncio.Server | None = None
         self._closing: asyncio.Task[None] | None = None
         self.cluster.channels.watch(self._is_settled)
