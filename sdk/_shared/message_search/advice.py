@@ -63,7 +63,7 @@ def steps_for(search: Search, inboxes: Inboxes, databases: Sequence[str] = ()) -
                 found.append(_for_dead_letter(message, each, overtaken))
             else:
                 found += _for_group(message, each, inboxes.get((message.message_id, each.group), ""), key)
-    if search.is_truncated:
+    if search.is_truncated and search.query.before is None:
         found.append(_for_more(search.query, databases))
     if not search.messages and _OFFSET_ID.fullmatch(key):
         found.append(

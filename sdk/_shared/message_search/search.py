@@ -1,7 +1,7 @@
 """Searches all shards' transactions and then all queues, which is the order in which a message passes them.
 
-Beyond its limit a search keeps only unfinished messages: up to that limit of each `_Kind`, so that neither a backlog
-nor dead letters can hide the message that fails.
+A search keeps the newest messages, up to its limit. It also keeps the oldest unfinished ones, up to that limit of each
+`_Kind`, so that neither a backlog nor dead letters can hide the message that fails.
 """
 
 from __future__ import annotations
@@ -11,17 +11,18 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from tallymq._base.formats import time_text
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.broker_logic.validation import TIME_MS_MAX
 from tallymq.proto.refusals import Error
 
 LIMIT_MAX = 1_000
 TOPICS_PAGE = 1_000
 NAMES_SHOWN_MAX = 8
 PASSED_MAX = 2_000
-"""How many matches of one queue a search passes over, beyond its limit, to find the unfinished ones."""
+"""How many matches of one queue a search passes over, beyond its limit, to find the unfinished or the newest."""
 DEAD_LETTERS_CHECKED_MAX = 20
 """For how many dead letters a search asks whether they are overtaken. For the others that stays unknown."""
 
@@ -39,6 +40,19 @@ _Kind = Literal["begun", "dead", "waiting", "finished"]
 _Request = pb.TraceTransactionsRequest | pb.TraceQueueRequest
 
 
+class Position(NamedTuple):
+    """Orders messages from the oldest to the newest. The messages of one batch have the same time."""
+
+    time_ms: int
+    queue: int = 0
+    offset: int = 0
+    message_id: bytes = b""
+
+
+END = Position(TIME_MS_MAX + 1)
+"""After every message."""
+
+
 @dataclass(frozen=True)
 class Query:
     """What to look for. `progress` gets the shards and queues that are done, their total, and the messages read."""
@@ -52,6 +66,8 @@ class Query:
     pending_only: bool = False
     duration_s_max: float = math.inf
     progress: Callable[[int, int, int], object] | None = None
+    before: Position | None = None
+    """For a caller that has pages: `END` for the first, and then `Search.older`."""
 
 
 class Search:
@@ -61,7 +77,8 @@ class Search:
         self._call, self._failure, self.query = call, failure, query
         self._until_s = time.monotonic() + query.duration_s_max
         self._found: dict[tuple[str, bytes], pb.TracedMessage] = {}
-        self._kinds = Counter[_Kind]()
+        self._before = query.before or END
+        self._purged_ms: dict[str, int] = {}
         self._gaps: dict[str, dict[str, None]] = {}
         """The places that were not checked, by reason."""
         self._failed_shards: dict[int, str] = {}
@@ -74,7 +91,12 @@ class Search:
     @property
     def messages(self) -> list[pb.TracedMessage]:
         """What was found, oldest first."""
-        return sorted(self._found.values(), key=lambda each: each.time_ms or math.inf)
+        return sorted(self._found.values(), key=position_of)
+
+    @property
+    def older(self) -> Position | None:
+        """Where the next page begins, if there is one. The messages before it were kept only as unfinished."""
+        return position_of(self.messages[-self.query.limit :][0]) if self.is_truncated and self._found else None
 
     @property
     def unchecked(self) -> list[str]:
@@ -111,6 +133,8 @@ class Search:
                 await self._search_topic(topic)
             else:
                 self._advance(len(topic.queue_shards))
+        self._prune(is_final=True)
+        self._note_omissions()
         dead = [
             (message, each)
             for message in self.messages
@@ -119,6 +143,16 @@ class Search:
         ]
         for message, delivery in dead[-DEAD_LETTERS_CHECKED_MAX:]:
             await self._check_overtaken(message, delivery.group)
+
+    def _note_omissions(self) -> None:
+        for place, time_ms in self._purged_ms.items():
+            self.note(place, f"Messages were purged, most recently at {time_text(time_ms)}.", is_stored=False)
+        if self.is_truncated and self.query.before is None:
+            self.note("further matches", f"Only the newest {self.query.limit} are shown, and unfinished messages.")
+        for each in self.messages:
+            if each.redriven or each.state == pb.MESSAGE_STATE_EXPIRED:
+                reason = "Its first offset is removed or outside the period, so other groups are not shown."
+                self.note(f"message {each.message_id.hex()}", reason, is_stored=False)
         if not self._found and not self.query.pending_only:
             self.note("message bodies", "Only whole keys, search keys and ids are searched.", is_stored=False)
             reason = "A rollback is forgotten after an hour. A cancelled message is found only by its id, for a day."
@@ -165,35 +199,74 @@ class Search:
     async def _scan(self, request: _Request, shard: int, place: str) -> bool:
         """Read all parts of a shard's transactions or of a queue, and return whether that succeeded."""
         query = self.query
+        until_ms = query.until_ms
+        if self._before.time_ms < (until_ms or TIME_MS_MAX):
+            until_ms = self._before.time_ms
         request.key, request.pending_only = query.key, query.pending_only
-        request.since_time_ms, request.until_time_ms = query.since_ms, query.until_ms
-        passed = 0
+        request.since_time_ms, request.until_time_ms = query.since_ms, until_ms
+        matches = 0
+        is_crowded = False
         while True:
             request.id_only = bool(self._topic_of_id)
             if isinstance(request, pb.TraceQueueRequest):
-                request.skip_finished = self.is_truncated and not self._awaits_redrives(request.topic)
+                request.skip_finished = is_crowded and not self._awaits_redrives(request.topic)
             if (reply := await self._ask(request, shard, place)) is None:
                 return False
-            for message in reply.messages:
-                self._merge(message)
-            if reply.has_hidden:
-                self.note(place, "Some groups are left out: you may not describe them, or there are too many.")
-            if reply.purge_time_ms:
-                purged_at = time_text(reply.purge_time_ms)
-                self.note(place, f"Messages were purged, most recently at {purged_at}.", is_stored=False)
-            if reply.is_trimmed:
-                cause = "Retention or a purge" if reply.purge_time_ms else "Retention"
-                self.note(place, f"{cause} has removed older messages.", is_stored=False)
-            self.scanned += reply.scanned_count
-            if not reply.next or self._has_reached_backlog(reply):
+            matches += self._merge_all(reply.messages)
+            self._note_gaps(reply, place)
+            if not reply.next or (is_crowded and self._has_reached_backlog(reply)):
                 break
-            passed += len(reply.messages) if self.is_truncated else 0
-            if passed > PASSED_MAX and not self._awaits_redrives(request.topic):
+            if matches > query.limit + PASSED_MAX and not self._awaits_redrives(request.topic):
                 self.note(place, "Too many messages match to find all unfinished ones. Name a group or a period.")
+                is_crowded = True
                 break
+            is_crowded = matches > query.limit
             request.after = reply.next
             self._advance(0)
+        self.is_truncated |= is_crowded
+        if is_crowded and isinstance(request, pb.TraceQueueRequest) and not query.pending_only:
+            # The scan has skipped messages, or has ended early.
+            return await self._scan_newest(request, shard, query.since_ms, until_ms) is not None
         return True
+
+    async def _scan_newest(self, request: pb.TraceQueueRequest, shard: int, since_ms: int, until_ms: int) -> int | None:
+        """Find the newest matches of a period, by halving it. Return how many were seen, or None after a failure."""
+        place, limit = f"topic {request.topic}", self.query.limit
+        request.since_time_ms, request.until_time_ms = since_ms, until_ms
+        request.skip_finished = False
+        request.after = b""
+        matches = passed = 0
+        while (reply := await self._ask(request, shard, place)) is not None:
+            visible = [each for each in reply.messages if each.state == pb.MESSAGE_STATE_VISIBLE and not each.redriven]
+            # A redriven message's first offset may be in an earlier half, whose scan returns both in order.
+            redriven = [each for each in reply.messages if each.redriven]
+            matches += self._merge_all(visible)
+            self._merge_all([each for each in redriven if (each.topic, each.message_id) in self._found])
+            passed += len(reply.messages)
+            if not reply.next:
+                return matches
+            if matches > limit and visible and (last_ms := visible[-1].time_ms) != until_ms:
+                # The broker's clock may be ahead of this one. Then the later half begins as far ahead again.
+                middle_ms = last_ms + abs((until_ms or int(time.time() * 1_000)) - last_ms) // 2
+                later = await self._scan_newest(request, shard, middle_ms + 1, until_ms)
+                if later is not None and later < limit:
+                    later = await self._scan_newest(request, shard, last_ms, middle_ms)
+                return None if later is None else matches
+            if passed > limit + PASSED_MAX:
+                self.note(place, "Too many messages match to find the newest ones.")
+                return matches
+            request.after = reply.next
+        return None
+
+    def _note_gaps(self, reply: pb.TraceReply, place: str) -> None:
+        if reply.has_hidden:
+            self.note(place, "Some groups are left out: you may not describe them, or there are too many.")
+        if reply.purge_time_ms:
+            # Each queue is purged at its own time.
+            self._purged_ms[place] = max(reply.purge_time_ms, self._purged_ms.get(place, 0))
+        if reply.is_trimmed:
+            cause = "Retention or a purge" if reply.purge_time_ms else "Retention"
+            self.note(place, f"{cause} has removed older messages.", is_stored=False)
 
     async def _ask(self, request: _Request, shard: int, place: str) -> pb.TraceReply | None:
         reason = "The search ran out of time." if time.monotonic() > self._until_s else self._failed_shards.get(shard)
@@ -208,13 +281,14 @@ class Search:
                     # Otherwise each of its queues would wait for the timeout.
                     self._failed_shards[shard] = reason
             else:
+                self.scanned += reply.scanned_count
                 return reply
         self.note(place, reason)
         return None
 
     def _has_reached_backlog(self, reply: pb.TraceReply) -> bool:
         """Return whether the rest of a queue can only have waiting messages, for which there is no room."""
-        if not self.is_truncated or not reply.messages or self._kinds["waiting"] < self.query.limit:
+        if not reply.messages or sum(_kind_of(each) == "waiting" for each in self._found.values()) < self.query.limit:
             return False
         last = reply.messages[-1]
         is_unread = all(each.state == pb.DELIVERY_STATE_WAITING and not each.time_ms for each in last.groups)
@@ -223,31 +297,47 @@ class Search:
     def _awaits_redrives(self, topic: str) -> bool:
         return any(each.topic == topic and each.may_be_redriven for each in self._found.values())
 
+    def _merge_all(self, seen: Sequence[pb.TracedMessage]) -> int:
+        """Add the matches of a reply. Return how many of them are neither on an earlier page nor redriven."""
+        for each in seen:
+            self._merge(each)
+        self._prune(is_final=False)
+        return sum(position_of(each) < self._before and not each.redriven for each in seen)
+
     def _merge(self, seen: pb.TracedMessage) -> None:
         known = self._found.get(name := (seen.topic, seen.message_id))
         if known is not None and known.HasField("offset"):
-            _merge_groups(known, seen.groups)
-        elif seen.redriven and not self.query.since_ms <= seen.time_ms <= (self.query.until_ms or math.inf):
-            return
-        elif known is None and not self._has_room(_kind_of(seen)):
-            self.is_truncated = True
-            self.note("further matches", f"The search stopped at {self.query.limit}, except for unfinished messages.")
-        else:
-            self._kinds[_kind_of(seen)] += known is None
+            if position_of(known) != position_of(seen):
+                _merge_groups(known, seen.groups)
+        elif not seen.redriven or self.query.since_ms <= seen.time_ms <= (self.query.until_ms or math.inf):
             self._found[name] = seen
             if seen.message_id.hex() == self.query.key.lower():
                 self._topic_of_id = seen.topic
-            if seen.redriven or seen.state == pb.MESSAGE_STATE_EXPIRED:
-                reason = "Its first offset is removed or outside the period, so other groups are not shown."
-                self.note(f"message {seen.message_id.hex()}", reason, is_stored=False)
 
-    def _has_room(self, kind: _Kind) -> bool:
-        return len(self._found) < self.query.limit or (kind != "finished" and self._kinds[kind] < self.query.limit)
+    def _prune(self, *, is_final: bool) -> None:
+        """Drop the messages beyond the limit. Until the end, keep those whose state a redrive may still change."""
+        limit, kinds = self.query.limit, Counter[_Kind]()
+        listed = [each for each in self.messages if position_of(each) < self._before]
+        kept = listed[-limit:]
+        for each in listed[:-limit]:
+            kind = _kind_of(each)
+            kinds[kind] += 1
+            if kind != "finished" and kinds[kind] <= limit:
+                kept.append(each)
+        if not is_final:
+            kept += [each for each in self._found.values() if each.may_be_redriven]
+        self._found = {(each.topic, each.message_id): each for each in kept}
+        self.is_truncated |= any((each.topic, each.message_id) not in self._found for each in listed)
 
     def _advance(self, parts: int) -> None:
         self._done += parts
         if self.query.progress is not None:
             self.query.progress(self._done, self._total, self.scanned)
+
+
+def position_of(message: pb.TracedMessage) -> Position:
+    """Return where a message stands among the matches. One without a time has yet to become visible."""
+    return Position(message.time_ms or TIME_MS_MAX, message.queue, message.offset, message.message_id)
 
 
 def _kind_of(message: pb.TracedMessage) -> _Kind:

@@ -75,8 +75,8 @@ def test_a_trace_shows_the_failing_message_beyond_its_limit(tally, unique_name):
     of_all = tally.admin.trace_message("ann", topic=unique_name, limit=2)
     of_one = tally.admin.trace_message("ann", topic=unique_name, group=unique_name, limit=2)
 
-    assert [each.message_id for each in of_all.messages] == [ids[0], ids[1], ids[5]]
-    assert [each.message_id for each in of_one.messages] == [ids[0], ids[1], ids[5], ids[6], ids[7]]
+    assert [each.message_id for each in of_all.messages] == [ids[0], ids[1], ids[5], ids[10], ids[11]]
+    assert [each.message_id for each in of_one.messages] == [ids[5], ids[6], ids[7], ids[10], ids[11]]
     assert any("tallymq group retry" in each.command for each in of_all.advice)
 
 

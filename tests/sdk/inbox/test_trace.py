@@ -9,7 +9,7 @@ import pytest
 from tallymq import ConfigurationError, Decision, Tally, exceptions
 from tallymq._db.access import opened
 from tallymq._db.steps import Statement, begin
-from tallymq._shared.message_search.search import Query, Search
+from tallymq._shared.message_search.search import END, Query, Search
 from tallymq.databases import schema
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic import trace
@@ -169,7 +169,7 @@ def test_the_period_and_the_limit_select_messages(receiver):
     assert receiver.admin.trace_message("k1", limit=3, progress=lambda *step: steps.append(step)).is_complete
     assert steps[-1] == (2, 2, 3)
     found = receiver.admin.trace_message("k1", limit=2)
-    assert (len(found.messages), found.is_complete) == (2, False)
+    assert ([each.message_id for each in found.messages], found.is_complete) == (new, False)
     for key, options in (
         ("", {}),
         (7, {}),
@@ -178,6 +178,37 @@ def test_the_period_and_the_limit_select_messages(receiver):
     ):
         with pytest.raises(ConfigurationError):
             receiver.admin.trace_message(key, **options)
+
+
+def test_pages_have_each_message_of_a_key_once_from_the_newest_on(receiver):
+    receiver.create()
+    ids = []
+    for pause_s in (0, 3_600, 0, 1, 60):
+        receiver.broker.advance(pause_s)
+        ids += receiver.send(1, 1, 1)
+
+    async def call(request, reply_type):
+        return await asyncio.to_thread(receiver.admin.call, request, reply_type)
+
+    pages, before = [], END
+    while before is not None:
+        search = Search(call, exceptions.TallyError, Query("k1", limit=4, before=before))
+        asyncio.run(search.run())
+        assert search.is_complete
+        pages.append([each.message_id.hex() for each in search.messages])
+        before = search.older
+    assert pages == [ids[11:], ids[7:11], ids[3:7], ids[:3]]
+
+
+def test_the_newest_messages_of_a_busy_key_are_found_without_reading_the_others(receiver):
+    receiver.create()
+    for _ in range(60):
+        receiver.broker.advance(10)
+        newest = receiver.send(1, 1, 1, 1, 1)
+    steps = []
+    found = receiver.admin.trace_message("k1", limit=2, progress=lambda *step: steps.append(step))
+    assert [each.message_id for each in found.messages] == newest[-2:]
+    assert steps[-1][2] < 150
 
 
 def test_the_advice_for_too_many_matches_keeps_the_options(receiver, monkeypatch):

@@ -25,8 +25,13 @@ _ID = re.compile(r"[0-9A-Fa-f]{32}")
 _NOT_FOUND = (Error.UNKNOWN_TRANSACTION, Error.UNKNOWN_MESSAGE, Error.PERMISSION_DENIED)
 
 
+def key_of(visit: Visit) -> str:
+    """Return the key or id to search for. Outer spaces may belong to a key, but not to an id."""
+    return visit.text("q") if _ID.fullmatch(visit.text("q")) else visit.arguments.get("q", "")
+
+
 async def _search(visit: Visit) -> View | Done:
-    key = visit.text("q")
+    key = key_of(visit)
     if not key:
         return View("search.html", {})
     is_id, goes_on = bool(_ID.fullmatch(key)), bool(visit.text("at") or visit.text("after"))
@@ -39,9 +44,9 @@ async def _search(visit: Visit) -> View | Done:
         else asyncio.sleep(0, _Doubts([], b"", [])),
         _scan(visit, until_s) if visit.text("at") or not goes_on else asyncio.sleep(0, _Visible([], {})),
     )
-    more = url("search", **visit.kept("q", "topic", "since"), **place, after=after.hex()) if place or after else ""
+    more = url("search", q=key, **visit.kept("topic", "since"), **place, after=after.hex()) if place or after else ""
     shown = {"doubts": doubts, "messages": found, "missing": missing, "more": more, "at": place.get("at")}
-    return View("search.html", {"is_id": is_id, "goes_on": goes_on, **shown})
+    return View("search.html", {"key": key, "is_id": is_id, "goes_on": goes_on, **shown})
 
 
 class _Doubts(NamedTuple):
@@ -57,7 +62,7 @@ class _Visible(NamedTuple):
 
 
 async def _scan_in_doubt(visit: Visit, until_s: float) -> _Doubts:
-    wanted = TransactionFilter(key=visit.text("q"), topic=visit.text("topic"))
+    wanted = TransactionFilter(key=key_of(visit), topic=visit.text("topic"))
     found, after = list[pb.Transaction](), visit.parsed("after", parsing.place, b"")
     while True:
         call = visit.core.forwarding.call
@@ -84,7 +89,7 @@ async def _page_of(visit: Visit, identifier: bytes) -> str:
 
 async def _scan(visit: Visit, until_s: float) -> _Visible:
     request = pb.FindMessagesRequest(
-        key=visit.text("q"),
+        key=key_of(visit),
         since_time_ms=visit.parsed("since", parsing.moment, 0),
         queue=visit.number("queue"),
         offset=visit.number("offset", most=2**63 - 1),
