@@ -12,7 +12,16 @@ from tallymq.proto.broker_logic.filters import Filter
 from tallymq.txn.model.answers import DecisionInfo, HalfInfo, TopicInfo
 from tallymq.txn.model.commands import LeasedRange
 from tallymq.txn.model.state import Redrive
-from tallymq.txn.model.types import Coordinator, Identity, Participant, Request, Shipment, TransactionState
+from tallymq.txn.model.types import (
+    Coordinator,
+    Identity,
+    Inherited,
+    Participant,
+    Request,
+    Role,
+    Shipment,
+    TransactionState,
+)
 
 _Batch = TypeVar("_Batch")
 
@@ -194,6 +203,25 @@ class Check(Struct, frozen=True):
     """Assigned by the session. The answer repeats it."""
 
 
+@dataclass(frozen=True)
+class TopicContents:
+    """A transaction's messages on one topic, the id of the first, and some of their keys."""
+
+    topic: str
+    messages: int
+    message_id: bytes
+    keys: list[bytes]
+    has_all_keys: bool
+
+
+@dataclass(frozen=True)
+class Contents:
+    """What a transaction sends. Unless `is_complete`, it has further messages."""
+
+    topics: list[TopicContents]
+    is_complete: bool
+
+
 @dataclass
 class Transaction:
     """Record number `record` of a half batch on `shard`. `decision` is None while it is in doubt, or if unreadable."""
@@ -202,11 +230,31 @@ class Transaction:
     half: HalfInfo
     record: int
     decision: DecisionInfo | None = None
+    contents: Contents | None = None
+    """Only where an operator looks at it."""
 
     @property
     def transaction_id(self) -> bytes:
         """Its 16-byte ID."""
         return encode_id(self.half.instance, self.half.sequence, self.half.first_position + self.record)
+
+    @property
+    def deciding_id(self) -> bytes:
+        """The ID under which it is listed and decided: of a transaction of several messages, that of the first."""
+        half = self.half
+        if half.role is Role.ALONE:
+            return self.transaction_id
+        if half.coordinator is None:
+            return encode_id(half.instance, half.sequence, 0)
+        if half.inherited is Inherited.INCOMPLETE:
+            # Its coordinator may be lost, so an operator decides each half batch.
+            return encode_id(half.instance, half.sequence, half.first_position)
+        return encode_id(half.coordinator.instance, half.coordinator.sequence, 0)
+
+    @property
+    def decides_itself(self) -> bool:
+        """Whether it stands for its whole transaction."""
+        return self.deciding_id == self.transaction_id
 
     @property
     def state(self) -> TransactionState:

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from tallymq._base.formats import counted
 from tallymq.admin import Transaction, TransactionEvent
 from tallymq.cli.command import Group, Run, confirm, for_each, parameters, pass_run, yes_option
 from tallymq.cli.database_url import url_argument
@@ -106,7 +107,7 @@ def list_(run: Run, /, older: int, limit: int, **fields: Any) -> None:  # noqa: 
     if found.next:
         run.printer.say(f"There are more than {limit}; see --limit.")
     run.say_missing(found.missing_shards)
-    run.printer.say(f"{found.in_doubt_total} in doubt in total.")
+    run.printer.say(f"{counted(found.in_doubt_total, 'message')} in doubt in total.")
     if found.unanswered_total:
         run.printer.say(f"About {found.unanswered_total} of these had 15 unanswered checks in a row; see --unanswered.")
 

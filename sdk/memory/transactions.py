@@ -34,6 +34,7 @@ class Transactions:
             if (
                 place >= request.after
                 and not (reply.next or request.earlier_epoch)
+                and not (is_in_doubt and self._follows_coordinator(half))
                 and request.producer_group in ("", half.producer_group)
                 and (not request.older_ms or half.prepared_ms + request.older_ms <= self._state.now_ms)
                 and (is_unanswered if request.unanswered else is_in_doubt or not request.in_doubt)
@@ -79,6 +80,11 @@ class Transactions:
         if transaction is None or transaction.state == pb.TRANSACTION_STATE_COMMITTED:
             record = messaging_pb2.RecordBatch.FromString(self._state.shard.read(found.reference)).records[found.record]
         return pb.GetMessageReply(topic=found.topic, queue=found.queue, transaction=transaction, record=record)
+
+    def _follows_coordinator(self, half: HalfInfo) -> bool:
+        """Return whether a half batch is a participant whose coordinator is stored, and so is listed instead."""
+        deciding_id = self._state.shard.transaction(half, 0).deciding_id
+        return half.coordinator is not None and lookup.transaction(self._view, deciding_id) is not None
 
     def _find(self, transaction_id: bytes) -> tuple[HalfInfo, int]:
         found = lookup.transaction(self._view, transaction_id)

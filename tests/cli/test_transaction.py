@@ -44,7 +44,7 @@ def test_list_prints_a_table_and_says_how_many_are_in_doubt(tallymq: Tallymq, se
     server.will("ListTransactions", admin.ListTransactionsReply(transactions=[replies.transaction()], in_doubt_total=1))
     listed = tallymq("transaction", "list")
     assert replies.ID in listed.out
-    assert listed.err == "1 in doubt in total.\n"
+    assert listed.err == "1 message in doubt in total.\n"
 
 
 @pytest.mark.long
@@ -74,7 +74,7 @@ def test_list_filters_and_counts_unanswered_transactions(tallymq: Tallymq, serve
     assert server.asked["ListTransactions"] == [
         admin.ListTransactionsRequest(unanswered=True, older_ms=600_000, limit=100),
     ]
-    assert listed.err == "9 in doubt in total.\nAbout 4 of these had 15 unanswered checks in a row; see --unanswered.\n"
+    assert listed.err == "9 messages in doubt in total.\nAbout 4 of these had 15 unanswered checks in a row; see --unanswered.\n"
 
 
 def test_show_prints_the_timeline(tallymq: Tallymq, server: Canned) -> None:

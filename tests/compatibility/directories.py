@@ -111,8 +111,12 @@ def lasting_state(wire: Wire) -> dict:
         for letter in wire.call("ListDeadLetters", group=phase, topic=f"{phase}-work").dead_letters:
             state[f"dead letter {letter.topic} {letter.offset}"] = _plain(letter)
     for each in wire.call("ListTransactions", in_doubt=True).transactions:
-        state[f"transaction {each.transaction_id.hex()}"] = _plain(each, "checks", "next_check_time_ms")
+        state[f"transaction {each.transaction_id.hex()}"] = transaction_state(each)
     return state
+
+
+def transaction_state(transaction) -> dict:
+    return _plain(transaction, "checks", "next_check_time_ms")
 
 
 def _messages(wire: Wire, topic: str, queue: int) -> Iterator[tuple[str, dict]]:

@@ -10,7 +10,7 @@ from tallymq import Decision, Tally
 from tests.compatibility import archives, time_steps
 from tests.compatibility.cli import Cli
 from tests.compatibility.comparison import recorded_part
-from tests.compatibility.directories import PHASES, lasting_state, momentary_state
+from tests.compatibility.directories import PHASES, lasting_state, momentary_state, transaction_state
 from tests.compatibility.releases import PROGRAM_S, VERSION_0_3, VERSION_0_4, cases, is_since
 from tests.compatibility.wire import Wire, leased_range
 from tests.support.releases import FIRST_RELEASE, LATEST_RELEASE
@@ -33,6 +33,11 @@ REMAINING = {
 
 def check_lasting_state(wire, recorded):
     found = lasting_state(wire)
+    # Up to 0.10.0, the list also had the participants in doubt.
+    for name in [name for name in recorded.keys() - found.keys() if name.startswith("transaction ")]:
+        shown = wire.call("GetTransaction", transaction_id=bytes.fromhex(name.removeprefix("transaction ")))
+        assert shown.events[0].text.startswith("part of transaction ")
+        found[name] = transaction_state(shown.transaction)
     assert recorded_part(found, recorded) == recorded
     assert [name for name in found.keys() - recorded.keys() if not name.startswith("message ")] == []
 

@@ -1,1 +1,1 @@
-"""Transactions and messages by ID: their `handlers`, a `key_search` of those in doubt, and the `timeline` of one."""
+"""Transactions and messages by ID: their `handlers`, a `key_search`, their `contents`, and the `timeline` of one."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
@@ -21,8 +21,9 @@ from tallymq.proto.broker_logic.validation import LIMIT_DEFAULT, LIMIT_MAX, chec
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.slices import cut, positions_of
 from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.admin.transactions.contents import ContentsReader
 from tallymq.service.core.admin.transactions.key_search import find_in_doubt
-from tallymq.service.core.admin.transactions.timeline import Event, coordinator_id, timeline
+from tallymq.service.core.admin.transactions.timeline import Event, timeline
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import concerns
 from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
@@ -33,16 +34,18 @@ from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
 from tallymq.txn.model.answers import HalfInfo
-from tallymq.txn.model.bits import of
+from tallymq.txn.model.bits import full, of
 from tallymq.txn.model.commands import OPERATOR, CheckSent, Decide, Decision, RecordChecks
 from tallymq.txn.model.outcomes import Decided, DecisionOutcome
-from tallymq.txn.model.types import Inherited, TransactionState
+from tallymq.txn.model.types import Inherited, Role, TransactionState
 from tallymq.txn.queries import cross_shard, lookup
 from tallymq.txn.queries.group_delivery import Matches
 from tallymq.txn.queries.transactions import Listed
 
 HALVES_SCANNED_MAX = 20_000
 """Half batches scanned for one page. Bounds the work for a filter that matches little."""
+LOOKUP_COST = 20
+"""A look at a transaction's other parts may ask another node, so it counts as this many half batches."""
 FOLLOW_S = 1.0
 """How long a lagging replica with a known leader gets to catch up before the caller is redirected."""
 OPERATOR_BYTES_MAX, REASON_BYTES_MAX, DECIDED_BY_BYTES_MAX = 64, 255, 330
@@ -78,13 +81,27 @@ class TransactionFilter:
     key: str = ""
     """Selects the half messages in doubt with this key or search key, on the topics that the caller may read."""
     topic: str = ""
-    """With `key`: only on this topic."""
+    """Only those with a message on this topic."""
     earlier_epoch: bool = False
     """With `in_doubt`: only those from before a restore or a recovery."""
+    with_contents: bool = False
+    """Whether to add each one's topics and keys."""
 
     def is_old_enough(self, half: HalfInfo, now_ms: int) -> bool:
         """Return whether a half batch passes `older_ms`."""
         return self.older_ms == 0 or half.prepared_ms <= now_ms - self.older_ms
+
+    def may_omit_participant(self, half: HalfInfo) -> bool:
+        """Return whether a half batch is a participant for which its coordinator's row would stand.
+
+        Once it is decided, it has a row of its own, unless the coordinator's shows its contents.
+        """
+        return half.role is Role.PARTICIPANT and (bool(half.in_doubt) or self.with_contents)
+
+    def needs_lookup(self, half: HalfInfo) -> bool:
+        """Return whether the transaction's other parts decide if a half batch is listed."""
+        is_on_other_topic = self.topic not in ("", half.topic)
+        return half.role is Role.COORDINATOR if is_on_other_topic else self.may_omit_participant(half)
 
     def records_of(self, half: HalfInfo, now_ms: int) -> int:
         """Return the bit set of the matching transactions in a half batch."""
@@ -92,7 +109,7 @@ class TransactionFilter:
             return 0
         if self.earlier_epoch and not half.inherited:
             return 0
-        # A transaction that spans several half batches is listed once, at its first record.
+        # The messages of a half batch that is decided as a whole are listed once, at its first record.
         return half.transactions_in_doubt if self.in_doubt or self.unanswered else half.transactions
 
 
@@ -167,18 +184,24 @@ class TransactionAdmin:
         if criteria.key:
             found, next_page = await self._scan_for_key(principal, shards, criteria, after, limit or LIMIT_DEFAULT)
         else:
-            found, next_page = await self._scan(shards, criteria, shows, after, limit or LIMIT_DEFAULT)
+            found, next_page = await self._scan(shards, missing, criteria, shows, after, limit or LIMIT_DEFAULT)
         if not shows(""):
             doubts = [each.half.unanswered for each in found if each.state is TransactionState.IN_DOUBT]
             in_doubt, unanswered = len(doubts), sum(count >= UNANSWERED_MAX for count in doubts)
         await self._load_decisions(found)
+        if criteria.with_contents:
+            await self._load_contents(principal, found)
         return TransactionPage(found, next_page, in_doubt, unanswered, missing)
 
-    async def get_transaction(self, principal: Principal, transaction_id: bytes) -> tuple[Transaction, list[Event]]:
-        """Return a transaction and its timeline."""
+    async def get_transaction(
+        self, principal: Principal, transaction_id: bytes, *, with_contents: bool = False
+    ) -> tuple[Transaction, list[Event]]:
+        """Return a transaction and its timeline. One in doubt always comes with its contents."""
         shard, half, record = await self._find(principal, Action.DESCRIBE, transaction_id)
         transaction = Transaction(shard.number, half, record)
         await self._load_decisions([transaction])
+        if with_contents or transaction.state is TransactionState.IN_DOUBT:
+            await self._load_contents(principal, [transaction])
         if transaction.decision is not None:
             # The lookup finds the message's offset from the time of its decision.
             half = replace(half, decisions=(transaction.decision,))
@@ -213,7 +236,8 @@ class TransactionAdmin:
         shard, half, record = await self._find(principal, Action.FORCE_DECISION, transaction_id)
         half, record = cross_shard.decided_by(shard.view, half, record)
         if half.coordinator is not None and half.inherited is not Inherited.INCOMPLETE:
-            raise Refused(Error.NOT_COORDINATOR, f"its transaction is {coordinator_id(half.coordinator).hex()}")
+            deciding_id = Transaction(shard.number, half, record).deciding_id
+            raise Refused(Error.NOT_COORDINATOR, f"its transaction is {deciding_id.hex()}")
         if principal.name not in ("", operator):
             # The authenticated name comes first, because `operator` is only the client's claim.
             operator = f"{clipped(principal.name, OPERATOR_BYTES_MAX)} ({operator})"
@@ -303,7 +327,13 @@ class TransactionAdmin:
         return True
 
     async def _scan(
-        self, shards: Sequence[int], criteria: TransactionFilter, shows: Callable[[str], bool], after: bytes, limit: int
+        self,
+        shards: Sequence[int],
+        missing: Container[int],
+        criteria: TransactionFilter,
+        shows: Callable[[str], bool],
+        after: bytes,
+        limit: int,
     ) -> tuple[list[Transaction], bytes]:
         """Return the matching transactions after a page token, without their decisions, and the next token."""
         first_shard, first_index, first_batch, after_record = self._parse_cursor(after)
@@ -312,21 +342,41 @@ class TransactionAdmin:
         for shard in (self._cluster.shards[number] for number in shards if number >= first_shard):
             start = (first_index, first_batch) if shard.number == first_shard else (0, 0)
             while page := await self._halves(shard, start, criteria):
-                for half in (each for each in page if shows(each.producer_group)):
-                    is_resumed = (shard.number, half.index, half.batch) == (first_shard, first_index, first_batch)
-                    for record in positions_of(criteria.records_of(half, shard.clock_ms)):
-                        if is_resumed and record <= after_record:
+                for half in page:
+                    records = criteria.records_of(half, shard.clock_ms) if shows(half.producer_group) else 0
+                    if (shard.number, half.index, half.batch) == (first_shard, first_index, first_batch):
+                        records &= ~full(min(after_record + 1, half.reference.count))
+                        if not records:
                             continue
+                    scanned += LOOKUP_COST if records and criteria.needs_lookup(half) else 1
+                    if records and not await self._is_listed(Transaction(shard.number, half, 0), criteria, missing):
+                        records = 0
+                    for record in positions_of(records):
                         if len(found) == limit:
                             last = found[-1]
                             return found, _CURSOR.pack(last.shard, last.half.index, last.half.batch, last.record)
                         found.append(Transaction(shard.number, half, record))
-                scanned, half = scanned + len(page), page[-1]
-                if scanned >= HALVES_SCANNED_MAX:
-                    return found, _CURSOR.pack(shard.number, half.index, half.batch, half.reference.count - 1)
+                    if scanned >= HALVES_SCANNED_MAX:
+                        return found, _CURSOR.pack(shard.number, half.index, half.batch, half.reference.count - 1)
                 start = (half.index, half.batch + 1)
                 await asyncio.sleep(0)
         return found, b""
+
+    async def _is_listed(self, first: Transaction, criteria: TransactionFilter, missing: Container[int]) -> bool:
+        """Return whether a half batch is on the wanted topic, and no other one stands for its transaction."""
+        half = first.half
+        if criteria.topic not in ("", half.topic):
+            if half.role is not Role.COORDINATOR:
+                return False
+            (contents,) = await ContentsReader(self._cluster).read([first])
+            return not contents.is_complete or any(each.topic == criteria.topic for each in contents.topics)
+        if half.coordinator is None or first.decides_itself or not criteria.may_omit_participant(half):
+            return True
+        # A participant whose coordinator is missing would otherwise hold up its keys unseen.
+        home = self._cluster.shards.get(half.coordinator.shard)
+        if home is None or home.number in missing:
+            return True
+        return not await self._cluster.query(has_message, home, first.deciding_id)
 
     async def _scan_for_key(
         self, principal: Principal, shards: Sequence[int], criteria: TransactionFilter, after: bytes, limit: int
@@ -364,6 +414,16 @@ class TransactionAdmin:
         listed = Listed.IN_DOUBT if criteria.in_doubt else Listed.ALL
         page = await halves_of(self._cluster, shard, Listed.UNANSWERED if criteria.unanswered else listed, *start)
         return list(takewhile(lambda half: criteria.is_old_enough(half, shard.clock_ms), page))
+
+    async def _load_contents(self, principal: Principal, transactions: Sequence[Transaction]) -> None:
+        """Set `contents` on each transaction, with the keys of the topics that the caller may read."""
+
+        def shows_keys(topic: str) -> bool:
+            return self._authorizer.allows(principal, Action.BROWSE, Resource("topic", topic))
+
+        found = await ContentsReader(self._cluster, shows_keys).read(transactions)
+        for transaction, contents in zip(transactions, found, strict=True):
+            transaction.contents = contents
 
     async def _load_decisions(self, transactions: Iterable[Transaction]) -> None:
         """Set `decision` on each decided transaction. A half batch may have thousands, so read them in pages."""

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from tallymq.proto.broker_logic.model import Transaction, encode_id
+from tallymq._base.formats import counted
+from tallymq.proto.broker_logic.model import TopicContents, Transaction
 from tallymq.service.core.errors import clipped
 from tallymq.txn.model.answers import DecisionInfo, GroupDelivery, MessageDelivery
-from tallymq.txn.model.types import Coordinator, DeliveryStage, Inherited, TransactionState
+from tallymq.txn.model.types import DeliveryStage, Inherited, TransactionState
 
 TEXT_BYTES_MAX = 1_024
 
@@ -69,12 +70,12 @@ def timeline(transaction: Transaction, delivery: MessageDelivery | None) -> Iter
     half = transaction.half
     principal = f", principal {half.principal}" if half.principal else ""
     prepared_by = f"instance {half.instance:016x}, group {half.producer_group}{principal}"
-    part_of = f"part of transaction {coordinator_id(half.coordinator).hex()}" if half.coordinator is not None else ""
-    yield Event(EventKind.PREPARED, half.prepared_ms, prepared_by, part_of)
+    yield Event(EventKind.PREPARED, half.prepared_ms, prepared_by, _prepared_text(transaction))
     if half.checks:
         text = f"{half.unanswered} since the last answer" if half.unanswered else ""
         yield Event(EventKind.CHECKED, half.first_check_ms, half.asked, text, half.checks, half.last_check_ms)
-    if half.unknown:
+    # A participant counts the answers of its coordinator's shard, which say nothing about the producer.
+    if half.unknown and half.coordinator is None:
         yield Event(EventKind.LEFT_IN_DOUBT, 0, half.asked, checks=half.unknown)
     if half.inherited and transaction.state is TransactionState.IN_DOUBT:
         yield Event(EventKind.EARLIER_EPOCH, 0, text=_INHERITED[half.inherited])
@@ -85,9 +86,27 @@ def timeline(transaction: Transaction, delivery: MessageDelivery | None) -> Iter
         yield from map(_group_event, delivery.groups)
 
 
-def coordinator_id(coordinator: Coordinator) -> bytes:
-    """Return the ID of a transaction that spans several half batches: that of its coordinator's first record."""
-    return encode_id(coordinator.instance, coordinator.sequence, 0)
+def _prepared_text(transaction: Transaction) -> str:
+    """Return where a message is decided, or what an operator would decide about."""
+    if not transaction.decides_itself:
+        return f"part of transaction {transaction.deciding_id.hex()}"
+    return contents_text(transaction) if transaction.state is TransactionState.IN_DOUBT else ""
+
+
+def contents_text(transaction: Transaction) -> str:
+    """Return a transaction's topics and keys in one line."""
+    if transaction.contents is None or not transaction.contents.topics:
+        return f"messages on {transaction.half.topic}, and perhaps on other topics"
+    texts = [*map(_topic_text, transaction.contents.topics)]
+    return "; ".join(texts if transaction.contents.is_complete else [*texts, "further messages could not be read"])
+
+
+def _topic_text(contents: TopicContents) -> str:
+    text = f"{counted(contents.messages, 'message')} on {contents.topic}"
+    if not contents.keys:
+        return text
+    keys = ", ".join(key.decode(errors="backslashreplace") for key in contents.keys)
+    return f"{text}, keys: {keys}{'' if contents.has_all_keys else ' and more'}"
 
 
 def _decision_event(transaction: Transaction, decision: DecisionInfo) -> Event:
@@ -100,6 +119,8 @@ def _decision_event(transaction: Transaction, decision: DecisionInfo) -> Event:
 
 def _group_event(delivery: GroupDelivery) -> Event:
     text = _TEXTS.get(delivery.stage, delivery.reason or delivery.detail)
+    if delivery.stage is DeliveryStage.AWAITS_RETRY and delivery.reason:
+        text = f"{text}: {delivery.reason}"
     kind = _KINDS.get(delivery.stage, EventKind.ACKNOWLEDGED)
     exact_kind = "" if delivery.stage in _KINDS else delivery.stage.name
     return Event(kind, delivery.time_ms, delivery.group, text, attempts=delivery.attempts, exact_kind=exact_kind)

@@ -73,9 +73,16 @@ async def test_a_participant_without_a_coordinator_is_rolled_back_and_fences_it(
 async def test_an_operator_decides_by_a_coordinator_message_and_not_by_a_participants(node: Running) -> None:
     transaction = Transaction(node, await node.create_topic())
     part = await transaction.take_part()
+
+    async def listed() -> list[bytes]:
+        reply = await node.admin.ListTransactions(admin_pb2.ListTransactionsRequest(in_doubt=True), timeout=SECONDS)
+        return [each.transaction_id for each in reply.transactions]
+
+    assert await listed() == [id_of(1)], "without its coordinator, a participant stands for itself"
     await transaction.coordinate(*part.batches)
-    listed = await node.admin.ListTransactions(admin_pb2.ListTransactionsRequest(in_doubt=True), timeout=SECONDS)
-    assert {each.transaction_id for each in listed.transactions} == {id_of(1), id_of(2)}
+    assert await listed() == [id_of(2)]
+    shown = await node.admin.GetTransaction(admin_pb2.GetTransactionRequest(transaction_id=id_of(2)), timeout=SECONDS)
+    assert shown.events[0].text == "4 messages on transfers"
 
     def decide(transaction_id: bytes) -> admin_pb2.DecideTransactionRequest:
         return admin_pb2.DecideTransactionRequest(
@@ -88,6 +95,15 @@ async def test_an_operator_decides_by_a_coordinator_message_and_not_by_a_partici
     assert id_of(2).hex() in str(refused.value.details())
     await node.admin.DecideTransaction(decide(id_of(2, 1)), timeout=SECONDS)
     await until(lambda: transaction.visible() == [2, 2])
+
+
+async def test_a_coordinator_does_not_show_a_half_batch_that_it_wrongly_lists(node: Running) -> None:
+    transaction = Transaction(node, await node.create_topic())
+    request = frame(transaction.now_ms, AWAY, 9, "of another")
+    request.producer_group = "bank-z"
+    await transaction.coordinate(*(await node.messaging.Prepare(request, timeout=SECONDS)).batches)
+    shown = await node.admin.GetTransaction(admin_pb2.GetTransactionRequest(transaction_id=id_of(2)), timeout=SECONDS)
+    assert shown.events[0].text == "2 messages on transfers; further messages could not be read"
 
 
 async def test_an_operator_triggers_a_check_by_any_coordinator_message(node: Running) -> None:
