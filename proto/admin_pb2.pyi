@@ -2274,7 +2274,7 @@ class GetNodeReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[_Union[NodeStatus, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups", "setup", "load", "upgrade", "stalled_consumers", "unread_topics", "expiring_credentials", "memory_alarm", "unreceived_topics", "database_conflicts")
+    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "group_lags_unknown", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups", "setup", "load", "upgrade", "stalled_consumers", "unread_topics", "expiring_credentials", "memory_alarm", "unreceived_topics", "database_conflicts")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -2291,6 +2291,7 @@ class NodeReport(_message.Message):
     DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     GROUP_LAGS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_LAGS_UNKNOWN_FIELD_NUMBER: _ClassVar[int]
     REFUSES_COPIES_FIELD_NUMBER: _ClassVar[int]
     GATEWAYS_FIELD_NUMBER: _ClassVar[int]
     OVERLOAD_STAGE_FIELD_NUMBER: _ClassVar[int]
@@ -2330,6 +2331,7 @@ class NodeReport(_message.Message):
     dead_letters: DeadLetterCounts
     shards: int
     group_lags: _containers.RepeatedCompositeFieldContainer[GroupLag]
+    group_lags_unknown: bool
     refuses_copies: bool
     gateways: _containers.RepeatedCompositeFieldContainer[GatewayStatus]
     overload_stage: int
@@ -2353,7 +2355,7 @@ class NodeReport(_message.Message):
     memory_alarm: bool
     unreceived_topics: _containers.RepeatedScalarFieldContainer[str]
     database_conflicts: _containers.RepeatedCompositeFieldContainer[DatabaseConflict]
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ..., setup: _Optional[_Union[NodeSetup, _Mapping]] = ..., load: _Optional[_Union[NodeLoad, _Mapping]] = ..., upgrade: _Optional[_Union[UpgradeStatus, _Mapping]] = ..., stalled_consumers: _Optional[_Iterable[_Union[StalledConsumers, _Mapping]]] = ..., unread_topics: _Optional[_Iterable[_Union[UnreadTopic, _Mapping]]] = ..., expiring_credentials: _Optional[_Iterable[_Union[ExpiringCredential, _Mapping]]] = ..., memory_alarm: bool = ..., unreceived_topics: _Optional[_Iterable[str]] = ..., database_conflicts: _Optional[_Iterable[_Union[DatabaseConflict, _Mapping]]] = ...) -> None: ...
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., group_lags_unknown: bool = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ..., setup: _Optional[_Union[NodeSetup, _Mapping]] = ..., load: _Optional[_Union[NodeLoad, _Mapping]] = ..., upgrade: _Optional[_Union[UpgradeStatus, _Mapping]] = ..., stalled_consumers: _Optional[_Iterable[_Union[StalledConsumers, _Mapping]]] = ..., unread_topics: _Optional[_Iterable[_Union[UnreadTopic, _Mapping]]] = ..., expiring_credentials: _Optional[_Iterable[_Union[ExpiringCredential, _Mapping]]] = ..., memory_alarm: bool = ..., unreceived_topics: _Optional[_Iterable[str]] = ..., database_conflicts: _Optional[_Iterable[_Union[DatabaseConflict, _Mapping]]] = ...) -> None: ...
 
 class DatabaseConflict(_message.Message):
     __slots__ = ("group", "topic", "message")
@@ -2530,7 +2532,7 @@ class GetHistoryReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[str] = ..., samples: _Optional[_Iterable[_Union[HistorySample, _Mapping]]] = ..., cores: _Optional[int] = ..., disk_bytes: _Optional[int] = ...) -> None: ...
 
 class HistorySample(_message.Message):
-    __slots__ = ("time_ms", "interval_ms", "stored", "prepared", "stored_bytes", "acknowledged", "failed", "write_p50_us", "write_p99_us", "in_doubt", "dead_letters", "lag_messages", "lag_ms", "free_bytes", "log_bytes", "cpu_ms", "loop_cpu_ms")
+    __slots__ = ("time_ms", "interval_ms", "stored", "prepared", "stored_bytes", "acknowledged", "failed", "write_p50_us", "write_p99_us", "in_doubt", "dead_letters", "lag_messages", "lag_ms", "free_bytes", "log_bytes", "cpu_ms", "loop_cpu_ms", "has_lags", "is_partial")
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
     STORED_FIELD_NUMBER: _ClassVar[int]
@@ -2548,6 +2550,8 @@ class HistorySample(_message.Message):
     LOG_BYTES_FIELD_NUMBER: _ClassVar[int]
     CPU_MS_FIELD_NUMBER: _ClassVar[int]
     LOOP_CPU_MS_FIELD_NUMBER: _ClassVar[int]
+    HAS_LAGS_FIELD_NUMBER: _ClassVar[int]
+    IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
     time_ms: int
     interval_ms: int
     stored: int
@@ -2565,7 +2569,9 @@ class HistorySample(_message.Message):
     log_bytes: int
     cpu_ms: int
     loop_cpu_ms: int
-    def __init__(self, time_ms: _Optional[int] = ..., interval_ms: _Optional[int] = ..., stored: _Optional[int] = ..., prepared: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., acknowledged: _Optional[int] = ..., failed: _Optional[int] = ..., write_p50_us: _Optional[int] = ..., write_p99_us: _Optional[int] = ..., in_doubt: _Optional[int] = ..., dead_letters: _Optional[int] = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., loop_cpu_ms: _Optional[int] = ...) -> None: ...
+    has_lags: bool
+    is_partial: bool
+    def __init__(self, time_ms: _Optional[int] = ..., interval_ms: _Optional[int] = ..., stored: _Optional[int] = ..., prepared: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., acknowledged: _Optional[int] = ..., failed: _Optional[int] = ..., write_p50_us: _Optional[int] = ..., write_p99_us: _Optional[int] = ..., in_doubt: _Optional[int] = ..., dead_letters: _Optional[int] = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., loop_cpu_ms: _Optional[int] = ..., has_lags: bool = ..., is_partial: bool = ...) -> None: ...
 
 class GetFlowsRequest(_message.Message):
     __slots__ = ()

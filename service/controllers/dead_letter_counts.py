@@ -35,6 +35,11 @@ class DeadLetterCounts:
         self.alarm = Alarm(lambda: cluster.metadata.clock_ms, self.refresh, log)
         self._by_shard: dict[int, Counter[tuple[str, str]]] = {}
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether the last scan has covered every shard that this node leads."""
+        return all(shard.number in self._by_shard for shard in self._cluster.led())
+
     def by_pair(self) -> Counter[tuple[str, str]]:
         """Return the counts by group and topic, without the shards that another node has taken over since.
 

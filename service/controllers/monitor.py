@@ -92,6 +92,8 @@ class Monitor:
             lag_ms=max([0, *(lag.age_ms for lag in lags)]),
             free_bytes=host.free_bytes,
             log_bytes=host.log_bytes,
+            has_lags=self._lags.is_known,
+            is_partial=not self._dead.is_complete or any(not each.leader for each in self._cluster.held()),
         )
 
     def flows(self) -> Flows:
@@ -112,6 +114,7 @@ class Monitor:
             self._cluster.node,
             [flow for flow in producers if find_topic(flow.topic)][:PAIRS_MAX],
             [flow for flow in consumers[:PAIRS_MAX] if find_topic(flow.topic)],
+            is_partial=not self._dead.is_complete,
         )
 
 

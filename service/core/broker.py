@@ -61,6 +61,8 @@ class Broker:
             dispatcher.add(handlers)
         self.node = cluster.node
         self.cluster_name = cluster.name
+        self.is_removed = lambda: cluster.host.is_removed
+        """Tells whether this node has been removed from its cluster."""
         self.dispatcher = dispatcher
         self.handler_watches = handler_watches
         self.metrics = metrics

@@ -137,6 +137,7 @@ class Monitors:
         median = "Median event loop lag in the last minute"
         core.metrics.gauge("tallymq_loop_lag_median_seconds", median, lambda: [({}, self._loop_lags.median_s)])
         self.group_lags = lags = GroupLags(cluster)
+        cluster.leader_changed.subscribe(lags.leader_changed)
         self.monitor = Monitor(cluster, data.traffic, lags, shards.dead_letter_counts)
         router = core.forwarding.router
         self.stalled_groups = StalledGroups(cluster, data.checks.producers, lags, router, core.metrics, data.traffic)

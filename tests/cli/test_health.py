@@ -258,6 +258,13 @@ def test_the_only_node_that_can_sign_is_a_notice() -> None:
     assert found(examine(whole, {}, NOW_MS)) == [], "without peer certificates, nothing is signed"
 
 
+def test_a_second_signer_that_is_down_brings_no_advice_to_copy_the_key() -> None:
+    whole = well()
+    whole.answers[0].report.admits = False
+    silence(whole, "n3")
+    assert "certificates" not in {each.check for each in examine(whole, {}, NOW_MS).findings}
+
+
 def test_no_signer_is_a_notice_unless_a_silent_node_may_be_one() -> None:
     whole = well()
     for each in whole.answers:
@@ -280,8 +287,8 @@ def test_two_silent_nodes_of_three_leave_no_majority() -> None:
     assert found(examine(whole, {}, NOW_MS)) == [("nodes", "problem", "n2"), ("quorum", "problem", "shards 0, 1")]
     silence(whole, "n3")
     health = examine(whole, {}, NOW_MS)
-    assert found(health)[-2:] == [("quorum", "problem", "shards 0, 1"), ("certificates", "notice", "n1")]
-    assert "Fewer than a majority" in health.findings[-2].message
+    assert found(health)[-1] == ("quorum", "problem", "shards 0, 1")
+    assert "Fewer than a majority" in health.findings[-1].message
     assert health.spare_nodes == 0
 
 

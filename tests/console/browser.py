@@ -114,13 +114,13 @@ class Console:
         self._save(f"{name}-dark")
         self.page.set_viewport_size(PHONE)
         self._check_axe({"resultTypes": ["violations"], "preload": False, "runOnly": ["color-contrast"]})
-        self._save(f"{name}-phone")
         self.page.emulate_media(color_scheme="light")
-        self.check_phone()
+        self.check_phone(name)
 
-    def check_phone(self) -> None:
+    def check_phone(self, name: str = "form") -> None:
         """Check that a phone shows every cell, link and control without scrolling sideways."""
         self.page.set_viewport_size(PHONE)
+        self._save(f"{name}-phone")
         assert self.page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"], self.page.url
         assert self.page.evaluate(_OUT_OF_REACH) == [], self.page.url
         self.page.set_viewport_size(DESKTOP)
@@ -139,7 +139,7 @@ class Console:
             }""",
             options,
         )
-        assert [each for each in found if each[0] in ("serious", "critical")] == []
+        assert [each for each in found if each[0] in ("serious", "critical")] == [], found
 
     def _save(self, name: str) -> None:
         if folder := os.environ.get("CONSOLE_SCREENSHOTS"):

@@ -3,10 +3,13 @@
 import pytest
 
 from tallymq.proto import admin_pb2 as admin
+from tallymq.service.core.admin.cluster.monitoring import Sample
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.fronts.http.console.pages.cluster import node_states
+from tallymq.service.fronts.http.console.pages.overview import window_of
 from tests.service.fronts.http.client import http_node
 from tests.support.cli.answers import well
+from tests.support.service.metrics import shown_lags
 
 
 def alter_replies(monkeypatch, method, alter):
@@ -55,8 +58,17 @@ async def test_without_a_leader_the_overview_does_not_say_that_no_group_is_behin
             shard.leads = False
 
     async with http_node(tmp_path) as http:
+        await shown_lags(http.node)
         assert b"no group is behind" in (await http.send("GET /")).body
         alter_replies(monkeypatch, "list_shards", depose)
         page = (await http.send("GET /")).body
     assert b"no group is behind" not in page
     assert b"unknown while shard 0 has no leader" in page
+
+
+def test_the_charts_have_a_gap_where_a_value_was_unknown():
+    known = Sample(time_ms=0, interval_ms=1, has_lags=True)
+    unknown = Sample(time_ms=0, interval_ms=1, is_partial=True)
+    drawn = window_of({"n1": {98: known, 99: unknown, 100: known}}, newest=100).charts
+    runs = {name: drawn[name].lines[0].path.count("M") for name in ("lag", "in_doubt", "dead_letters", "disk")}
+    assert runs == {"lag": 2, "in_doubt": 2, "dead_letters": 2, "disk": 1}

@@ -13428,6 +13428,8 @@ type NodeReport struct {
 	// Only from the leader of shard 0: the groups that lagged on a topic at its last scan, oldest lag first. If there are
 	// too many, the most recent lags are omitted. [0 to 100 elements]
 	GroupLags []*GroupLag `protobuf:"bytes,15,rep,name=group_lags,json=groupLags,proto3" json:"group_lags,omitempty"`
+	// Whether it leads shard 0, and group_lags may lack groups: it has not scanned yet, or a shard did not answer.
+	GroupLagsUnknown bool `protobuf:"varint,110,opt,name=group_lags_unknown,json=groupLagsUnknown,proto3" json:"group_lags_unknown,omitempty"`
 	// Whether a new replica is waiting for space on its disk.
 	RefusesCopies bool `protobuf:"varint,16,opt,name=refuses_copies,json=refusesCopies,proto3" json:"refuses_copies,omitempty"`
 	// The gateways that are linked to it, sorted by name. [0 to 1,000 elements]
@@ -13627,6 +13629,13 @@ func (x *NodeReport) GetGroupLags() []*GroupLag {
 		return x.GroupLags
 	}
 	return nil
+}
+
+func (x *NodeReport) GetGroupLagsUnknown() bool {
+	if x != nil {
+		return x.GroupLagsUnknown
+	}
+	return false
 }
 
 func (x *NodeReport) GetRefusesCopies() bool {
@@ -14918,7 +14927,11 @@ type HistorySample struct {
 	// CPU time of the node's process. [ms, 0 to 2^63 - 1]
 	CpuMs uint64 `protobuf:"varint,16,opt,name=cpu_ms,json=cpuMs,proto3" json:"cpu_ms,omitempty"`
 	// The part of it on the event loop's thread, which can use one core at most. [ms, 0 to 2^63 - 1]
-	LoopCpuMs     uint64 `protobuf:"varint,17,opt,name=loop_cpu_ms,json=loopCpuMs,proto3" json:"loop_cpu_ms,omitempty"`
+	LoopCpuMs uint64 `protobuf:"varint,17,opt,name=loop_cpu_ms,json=loopCpuMs,proto3" json:"loop_cpu_ms,omitempty"`
+	// Whether it led shard 0 and had measured every group, so that a lag of 0 means that no group was behind.
+	HasLags bool `protobuf:"varint,18,opt,name=has_lags,json=hasLags,proto3" json:"has_lags,omitempty"`
+	// Whether in_doubt and dead_letters may be too low: a shard had no leader, or had just got this node as its leader.
+	IsPartial     bool `protobuf:"varint,19,opt,name=is_partial,json=isPartial,proto3" json:"is_partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -15070,6 +15083,20 @@ func (x *HistorySample) GetLoopCpuMs() uint64 {
 		return x.LoopCpuMs
 	}
 	return 0
+}
+
+func (x *HistorySample) GetHasLags() bool {
+	if x != nil {
+		return x.HasLags
+	}
+	return false
+}
+
+func (x *HistorySample) GetIsPartial() bool {
+	if x != nil {
+		return x.IsPartial
+	}
+	return false
 }
 
 // Asks for the flows of messages through the shards that the responding node leads.
@@ -21173,7 +21200,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fGetNodeReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12*\n" +
 	"\x04node\x18\x02 \x01(\v2\x16.tallymq.v1.NodeStatusR\x04node\x12.\n" +
-	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xe2\x0e\n" +
+	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\x90\x0f\n" +
 	"\n" +
 	"NodeReport\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x17\n" +
@@ -21196,7 +21223,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fdead_letters\x18\r \x01(\v2\x1c.tallymq.v1.DeadLetterCountsR\vdeadLetters\x12\x16\n" +
 	"\x06shards\x18\x0e \x01(\rR\x06shards\x123\n" +
 	"\n" +
-	"group_lags\x18\x0f \x03(\v2\x14.tallymq.v1.GroupLagR\tgroupLags\x12%\n" +
+	"group_lags\x18\x0f \x03(\v2\x14.tallymq.v1.GroupLagR\tgroupLags\x12,\n" +
+	"\x12group_lags_unknown\x18n \x01(\bR\x10groupLagsUnknown\x12%\n" +
 	"\x0erefuses_copies\x18\x10 \x01(\bR\rrefusesCopies\x125\n" +
 	"\bgateways\x18\x11 \x03(\v2\x19.tallymq.v1.GatewayStatusR\bgateways\x12%\n" +
 	"\x0eoverload_stage\x18\x12 \x01(\rR\roverloadStage\x12$\n" +
@@ -21307,7 +21335,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\asamples\x18\x03 \x03(\v2\x19.tallymq.v1.HistorySampleR\asamples\x12\x14\n" +
 	"\x05cores\x18\x04 \x01(\rR\x05cores\x12\x1d\n" +
 	"\n" +
-	"disk_bytes\x18\x05 \x01(\x04R\tdiskBytes\"\x8b\x04\n" +
+	"disk_bytes\x18\x05 \x01(\x04R\tdiskBytes\"\xc5\x04\n" +
 	"\rHistorySample\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x1f\n" +
 	"\vinterval_ms\x18\x02 \x01(\x04R\n" +
@@ -21330,7 +21358,10 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"free_bytes\x18\x0e \x01(\x04R\tfreeBytes\x12\x1b\n" +
 	"\tlog_bytes\x18\x0f \x01(\x04R\blogBytes\x12\x15\n" +
 	"\x06cpu_ms\x18\x10 \x01(\x04R\x05cpuMs\x12\x1e\n" +
-	"\vloop_cpu_ms\x18\x11 \x01(\x04R\tloopCpuMs\"\x11\n" +
+	"\vloop_cpu_ms\x18\x11 \x01(\x04R\tloopCpuMs\x12\x19\n" +
+	"\bhas_lags\x18\x12 \x01(\bR\ahasLags\x12\x1d\n" +
+	"\n" +
+	"is_partial\x18\x13 \x01(\bR\tisPartial\"\x11\n" +
 	"\x0fGetFlowsRequest\"\xad\x01\n" +
 	"\rGetFlowsReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +

@@ -378,17 +378,17 @@ def _transactions(cluster_view: Survey, health: Health) -> Iterator[Finding]:
             health.oldest_in_doubt_ms = max(health.oldest_in_doubt_ms, age_ms)
     if health.oldest_in_doubt_ms > IN_DOUBT_MS_MAX:
         age = duration_text(health.oldest_in_doubt_ms)
-        message = f"{_transactions_are(health.in_doubt)} in doubt, the oldest for {age}."
+        message = f"{_messages_are(health.in_doubt)} in doubt, the oldest for {age}."
         action = (
             f"{_in_doubt_advice(cluster_view)} Or decide by hand: `tallymq transaction list --in-doubt --older 10m`."
         )
         yield Finding("transactions", PROBLEM, "transactions", message, action)
     if earlier_epoch:
-        message = f"{_transactions_are(earlier_epoch)} in doubt since before the cluster was restored or recovered."
+        message = f"{_messages_are(earlier_epoch)} in doubt since before the cluster was restored or recovered."
         action = "Producers can only commit them. Decide the rest by hand: `tallymq transaction list --earlier-epoch`."
         yield Finding("transactions", PROBLEM, "transactions", message, action)
     if health.unanswered:
-        message = f"About {counted(health.unanswered, 'in-doubt transaction')} had 15 unanswered checks in a row."
+        message = f"About {counted(health.unanswered, 'in-doubt message')} had 15 unanswered checks in a row."
         action = "Start a producer of their groups, or decide by hand: `tallymq transaction list --unanswered`."
         yield Finding("transactions", PROBLEM, "transactions", message, f"{action} {_relay_advice('GROUP')}")
 
@@ -412,8 +412,8 @@ def _relay_advice(group: str) -> str:
     return f"If all senders write markers, `tallymq relay DATABASE_URL --group {group}` answers the checks for them."
 
 
-def _transactions_are(count: int) -> str:
-    return "1 transaction is" if count == 1 else f"{count:,} transactions are"
+def _messages_are(count: int) -> str:
+    return "1 message is" if count == 1 else f"{count:,} messages are"
 
 
 def _blocked_keys(cluster_view: Survey) -> Iterator[Finding]:

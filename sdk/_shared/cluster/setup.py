@@ -34,13 +34,13 @@ def _too_few_signers(cluster_view: Survey) -> Iterator[Notice]:
         return
     signers = [answer.node for answer in responding if answer.report.admits]
     how = "set `peer_ca_key` there, and run `systemctl reload tallymqd`."
+    if len(responding) < len(cluster_view.answers):
+        # A silent node may have the key, and has a finding of its own.
+        return
     if len(signers) == 1:
         (node,) = signers
         message = f"Only {node} can sign certificates: without it, no node can join and no certificate is renewed."
         yield "certificates", node, message, f"Copy the CA's key to a second node, {how}"
-    if len(responding) < len(cluster_view.answers):
-        # A silent node may have the key.
-        return
     if not signers:
         message = "No node can sign certificates: no node can join, and the cluster renews no certificate."
         action = f"Unless that is intended, copy the CA's key to two voters of shard 0, {how}"

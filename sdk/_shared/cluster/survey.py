@@ -91,6 +91,12 @@ class Survey:
         return sum(self.leader(number) is not None for number in self.shard_numbers)
 
     @property
+    def knows_lags(self) -> bool:
+        """Whether a group that the leader of shard 0 does not report has no lag."""
+        leader = self.leader(0)
+        return leader is not None and not leader[0].report.group_lags_unknown and self.shards_led == self.shard_count
+
+    @property
     def replicas_per_shard(self) -> int:
         """The most voters of a shard other than shard 0, which may have more."""
         voters = [len(each.voters) for answer in self.responding for each in answer.shards if each.status.shard]

@@ -68,6 +68,8 @@ class Query:
     progress: Callable[[int, int, int], object] | None = None
     before: Position | None = None
     """For a caller that has pages: `END` for the first, and then `Search.older`."""
+    is_leaderless: Callable[[int], bool] = lambda _: False
+    """For a caller that knows which shards would not answer."""
 
 
 class Search:
@@ -269,6 +271,8 @@ class Search:
             self.note(place, f"{cause} has removed older messages.", is_stored=False)
 
     async def _ask(self, request: _Request, shard: int, place: str) -> pb.TraceReply | None:
+        if self.query.is_leaderless(shard):
+            self._failed_shards[shard] = f"Shard {shard} has no leader."
         reason = "The search ran out of time." if time.monotonic() > self._until_s else self._failed_shards.get(shard)
         if reason is None:
             try:

@@ -15,6 +15,8 @@ from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import View
 
 JWT_PREFIX = "jwt:"
+ANONYMOUS = "anonymous"
+"""What lists show for a caller without a name. Their filters take it too."""
 MQTT_TOPIC = "mqtt_topic"
 """The kind of a grant whose pattern is an MQTT topic filter. It covers no resource; see `Policy.allows_over_mqtt`."""
 DECISIONS_CACHED_MAX = 50_000

@@ -14,6 +14,7 @@ import structlog
 from msgspec import Struct
 
 from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.policy import ANONYMOUS
 from tallymq.service.core.clients import sockets
 from tallymq.service.core.clients.expiry import ExpiringCredential, ExpiringUses, expiring_of
 from tallymq.service.core.identity.authenticator import Caller
@@ -71,7 +72,7 @@ class ConnectionFilter(Struct, frozen=True):
             self.server in ("", found.server)
             and self.address in ("", found.address, found.address.rpartition(":")[0].strip("[]"))
             and self.protocol in ("", found.protocol)
-            and self.user in ("", found.user)
+            and self.user in ("", found.user or ANONYMOUS)
             and (not self.tenant or holder_of(found.user) == f"{self.tenant}/")
             and self.client_id in ("", found.client_id)
         )

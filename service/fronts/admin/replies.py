@@ -98,6 +98,7 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         memory_alarm=report.memory_alarm,
         refuses_copies=report.rejects_new_replicas,
         group_lags=lag_messages(report.group_lags),
+        group_lags_unknown=report.group_lags_unknown,
         gateways=[pb.GatewayStatus(**vars(gateway)) for gateway in report.gateways],
         dead_letters=None if report.dead_letters is None else pb.DeadLetterCounts(groups=counts),
         silent_producers=[pb.StalledGroup(**vars(each)) for each in report.warnings.silent_producers],

@@ -14,7 +14,7 @@ from tallymq.proto.broker_logic.validation import (
     check_text,
 )
 from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal, Resource
-from tallymq.service.core.access.policy import tenant_of
+from tallymq.service.core.access.policy import ANONYMOUS, tenant_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.metadata import audit, deletions
@@ -37,7 +37,8 @@ class AuditFilter(Struct, frozen=True):
 
     def matches(self, record: AuditRecord) -> bool:
         """Return whether a record passes the filters by user, action, resource and denial."""
-        pairs = ((self.user, record.user), (self.action, record.action), (self.resource, record.resource))
+        user = record.user or (ANONYMOUS if self.user == ANONYMOUS else "")
+        pairs = ((self.user, user), (self.action, record.action), (self.resource, record.resource))
         return self.denied in (None, record.denied) and all(_matches(*pair) for pair in pairs)
 
 

@@ -41,6 +41,8 @@ class Sample(Struct, frozen=True, omit_defaults=True):
     log_bytes: int = 0
     cpu_ms: int = 0
     loop_cpu_ms: int = 0
+    has_lags: bool = False
+    is_partial: bool = False
 
 
 @dataclass(frozen=True)
@@ -80,6 +82,8 @@ class Flows:
     node: str
     producers: list[ProducerFlow]
     consumers: list[ConsumerFlow]
+    is_partial: bool = False
+    """Whether it has yet to count the dead letters of a shard that it has taken over."""
 
 
 class MonitoringAdmin:

@@ -198,6 +198,8 @@ class NodeReport:
     """Empty unless the disk is nearly full."""
     upgrade: UpgradeStatus | None = None
     memory_alarm: bool = False
+    group_lags_unknown: bool = False
+    """Whether it leads shard 0, and `group_lags` may lack groups."""
 
 
 @dataclass(frozen=True)
@@ -414,6 +416,7 @@ class NodeAdmin:
             removed=host.is_removed,
             rejects_new_replicas=host.rejects_new_replicas,
             group_lags=[replace(lag, age_ms=max(0, lag.age_ms)) for lag in self._group_lags.shown],
+            group_lags_unknown=self._cluster.metadata.is_leader and not self._group_lags.is_known,
             gateways=self._sources.gateways(),
             overload_stage=self._sources.overload_stage(),
             memory_alarm=self._sources.memory_alarm(),

@@ -29,6 +29,8 @@ from tallymq.txn.queries import lookup
 INTERVAL_MS = 15_000
 """Minimum pause between scans. A metrics scrape reads the last result and starts no scan."""
 INTERVAL_MS_MAX = 120_000
+TAKEOVER_MS = 1_000
+"""The delay of a scan after a change of leader, so that one covers all shards of a failover."""
 PAUSE_FACTOR = 50
 """The pause is this multiple of a scan's duration, up to `INTERVAL_MS_MAX`, so that scanning stays a small load."""
 SHOWN_MAX = 100
@@ -53,23 +55,40 @@ class GroupLags:
         self._drain = DrainEstimator()
         self._skipped = 0
         self._rate_limits = RateLimits()
+        self._scanned_term = 0
+        self._is_complete = False
         self.scanned_ms = 0
         """When the last scan began, by the metadata shard's clock."""
 
     @property
+    def is_known(self) -> bool:
+        """Whether a group that is not in `shown` has no lag: the last scan was in this term, and missed no queue."""
+        return self._is_current and self._is_complete
+
+    @property
+    def _is_current(self) -> bool:
+        metadata = self._cluster.metadata
+        return metadata.is_leader and metadata.term == self._scanned_term
+
+    @property
     def shown(self) -> list[GroupLag]:
         """The result of the last scan, oldest lag first; empty unless this node leads the metadata shard."""
-        return self._shown if self._cluster.metadata.is_leader else []
+        return self._shown if self._is_current else []
 
     @property
     def overdue(self) -> list[OverdueGroup]:
         """The most overdue groups of the last scan, and those in `shown`, if this node leads the metadata shard."""
-        return self._overdue if self._cluster.metadata.is_leader else []
+        return self._overdue if self._is_current else []
 
     @property
     def unprotected(self) -> list[UnprotectedGroup]:
         """The groups without a position in the last scan, if this node leads the metadata shard."""
-        return self._unprotected if self._cluster.metadata.is_leader else []
+        return self._unprotected if self._is_current else []
+
+    def leader_changed(self, _shard: int) -> None:
+        """Scan soon if this node has taken over the metadata shard, or a shard that was missed may be back."""
+        if self._cluster.metadata.is_leader and not self.is_known:
+            self.alarm.set_due(self._cluster.metadata.clock_ms + TAKEOVER_MS)
 
     async def refresh(self) -> None:
         """Scan all topics, in time slices."""
@@ -77,6 +96,7 @@ class GroupLags:
         after = ""
         metadata = self._cluster.metadata
         began_ms = metadata.clock_ms
+        term = metadata.term if metadata.is_leader else 0
         skipped = self._skipped
         unprotected = UnprotectedScan(self._cluster)
         await unprotected.read_groups()
@@ -89,7 +109,9 @@ class GroupLags:
                         judged = self._judged(lag, overdue)
                         (heappush if len(shown) < SHOWN_MAX else heappushpop)(shown, judged)
             after = page[-1].name
-        self._unprotected = unprotected.first(SHOWN_MAX) if self._skipped == skipped else []
+        self._scanned_term = term
+        self._is_complete = self._skipped == skipped
+        self._unprotected = unprotected.first(SHOWN_MAX) if self._is_complete else []
         self._overdue = overdue.result(shown)
         self._rate_limits.end_scan(elapsed_ms=began_ms - self.scanned_ms)
         self._shown, self.scanned_ms = sorted(shown, reverse=True), began_ms

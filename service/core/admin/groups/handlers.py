@@ -106,6 +106,8 @@ class ListedGroup:
     settings: GroupSettings
     lags: list[GroupLag]
     options: tuple[GroupOptions, ...] = ()
+    lags_unknown: bool = False
+    """Whether `lags` may be incomplete; see `GroupLags.is_known`."""
 
 
 @dataclass(frozen=True)
@@ -213,7 +215,9 @@ class GroupAdmin:
             # Deleted groups leave tombstones, which may far outnumber the live groups.
             await asyncio.sleep(0)
         listed = {
-            info.name: ListedGroup(in_effect(info, [policy.topic for policy in info.policies]), [], info.options)
+            info.name: ListedGroup(
+                in_effect(info, [policy.topic for policy in info.policies]), [], info.options, not self._lags.is_known
+            )
             for info in map(partial(self._visible, principal), found[:limit])
         }
         for lag in sorted(self._lags.shown, key=lambda lag: lag.topic):

@@ -40,9 +40,12 @@ class Rates:
     dead_letters: Counter[Pair] = field(default_factory=Counter)
     missing: list[str] = field(default_factory=list)
     """The nodes that did not report."""
+    is_partial: bool = False
+    """Whether a node has yet to count some dead letters."""
 
     def add(self, flows: Flows) -> None:
         """Add one node's flows."""
+        self.is_partial |= flows.is_partial
         for produced in flows.producers:
             self.stored[produced.group, produced.topic] += produced.stored_per_minute / 60
         for consumed in flows.consumers:

@@ -10,7 +10,7 @@ from tallymq.service.fronts.http.console.dependencies import Vertex, rank_of
 
 GROUPS_MAX = 8
 """Groups drawn on each side of a topic."""
-BOX_HEIGHT, BOX_GAP = 92, 12
+BOX_HEIGHT, BOX_GAP = 108, 12
 """In pixels, as in monitoring.css."""
 
 

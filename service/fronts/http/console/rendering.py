@@ -14,7 +14,7 @@ import jinja2
 from aiohttp import web
 
 from tallymq.proto import admin_pb2
-from tallymq.service.fronts.http.console.formats import FILTERS
+from tallymq.service.fronts.http.console.formats import FILTERS, now_ms
 from tallymq.service.fronts.http.console.links import may_open
 from tallymq.service.fronts.http.console.records import body_of, preview_of
 from tallymq.service.fronts.http.console.visit import Visit, url
@@ -73,6 +73,7 @@ def _environment() -> jinja2.Environment:
         auto_reload=False,
     )
     environment.filters.update(FILTERS, body=body_of, preview=preview_of)
+    environment.tests["past"] = lambda time_ms: time_ms <= now_ms()
     environment.globals.update(url=url, static=_static_url, pb=admin_pb2)
     environment.globals["may_open"] = lambda address: may_open(_VISIT.get(), address)
     return environment

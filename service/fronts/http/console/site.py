@@ -73,6 +73,11 @@ class Site:
         try:
             if core is None:
                 raise Refused(Error.NOT_READY)
+            if core.is_removed():
+                # What it knows of the others, and of the grants, is from before its removal.
+                message = f"{core.node} was removed from the cluster, so it knows nothing of its present state."
+                hint = "Open the console of another node, and stop this one."
+                raise Refused(Error.MEMBERSHIP_ENDED, message=message, hint=hint)
             exchange.read(body)
             with core.draining.call():
                 return await self._dispatch(core, exchange)

@@ -25,6 +25,11 @@ async def survey(visit: Visit, *, with_dead_letters: bool = False) -> Survey:
     return Survey(listed.cluster, answers, [], {each.node: each for each in members})
 
 
+def is_leaderless(visit: Visit, shard: int) -> bool:
+    """Return whether this server knows no leader of a shard. A call to it would wait until the page's deadline."""
+    return not visit.core.forwarding.directory.leader(shard)
+
+
 async def _ask(visit: Visit, status: pb.NodeStatus, with_dead_letters: bool) -> Answer:
     admin, shards = visit.admin_at(status.node), list[pb.ShardReport]()
     try:

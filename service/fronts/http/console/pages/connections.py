@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Page, Prompt, View, Visit, url
@@ -26,7 +28,8 @@ async def _ask(visit: Visit) -> Prompt:
 async def _close(visit: Visit) -> Done:
     reply = await visit.admin.close_connections(pb.CloseConnectionsRequest(**visit.kept(*_FILTERS)), visit.principal)
     missing = f" No answer from {', '.join(reply.missing_servers)}." if reply.missing_servers else ""
-    return Done(url("connections"), f"Connections closed: {reply.count:,}.{missing}")
+    tone: Literal["good", "warn"] = "good" if reply.count and not missing else "warn"
+    return Done(url("connections"), f"Connections closed: {reply.count:,}.{missing}", tone)
 
 
 ROUTES = (Page("connections", "connections", _list, _FILTERS), Action("connections/close", "connections", _ask, _close))

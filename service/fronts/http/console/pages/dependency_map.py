@@ -54,6 +54,7 @@ async def _show(visit: Visit) -> View:
         "unused": sum(("topic", each.name) not in graph.vertices for each in listed),
         "is_cut": LISTED_MAX in (len(listed), len(options)),
         "missing": rates.missing,
+        "is_measured": nodes.knows_lags and not rates.is_partial,
         "first": first,
         "next": end if end < len(matching) else 0,
     }

@@ -96,9 +96,13 @@ async def _list(visit: Visit) -> View:
     rows = [(each.name, _lag(each.lags), listed[each.name].options) for each in groups]
     nodes = await survey(visit, with_dead_letters=True) if visit.may("describe") else None
     idle = {each.group for answer in nodes.responding for each in answer.report.idle_consumers} if nodes else set()
-    return View(
-        "groups.html", {"rows": rows, "after": after, "idle": idle, "dead_letters": nodes and dead_letters_in(nodes)}
-    )
+    shown = {
+        "idle": idle,
+        "dead_letters": nodes and dead_letters_in(nodes),
+        "knows_lags": not any(each.lags_unknown for each in listed.values()),
+        "is_all_led": nodes is None or nodes.shards_led == nodes.shard_count,
+    }
+    return View("groups.html", {"rows": rows, "after": after, **shown})
 
 
 async def _oldest(visit: Visit, group: pb.Group) -> pb.ListUnfinishedMessagesReply | str:

@@ -7,6 +7,7 @@ import heapq
 import re
 import secrets
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from tallymq._base.compression import plain_body
 from tallymq._base.formats import size_text
@@ -17,7 +18,9 @@ from tallymq.proto.broker_logic.dead_letters import PLACE, Place
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.model import Message
 from tallymq.service.fronts.http.console import FORM_BYTES_MAX
+from tallymq.service.fronts.http.console.formats import now_ms
 from tallymq.service.fronts.http.console.pages.topics import get_topic
+from tallymq.service.fronts.http.console.survey import ANSWER_S_MAX
 from tallymq.service.fronts.http.console.visit import (
     ROWS,
     Action,
@@ -37,6 +40,8 @@ MERGED_QUEUES_MAX = 16
 """A topic with more queues that hold messages is browsed one queue at a time."""
 READ_BYTES = 4 << 20
 """About how much one page reads: with large messages it has fewer rows."""
+RECENT_MS = (10_000, 86_400_000)
+"""Where a message is looked for by its id: among the very newest, which a busy queue needs, and then in a day's."""
 
 _ENDS = re.compile(r"(?:[0-9]{1,4}-[0-9]{1,19}(?:\.|$))*")
 
@@ -130,7 +135,28 @@ async def _show(visit: Visit) -> View | Done:
     if reply.HasField("transaction") and visit.may("describe", "producer_group", reply.transaction.producer_group):
         return Done(url("transaction", id=visit.text("id")))
     place = visit.kept("id", "group", "topic", "queue", "offset")
-    return View("message.html", {"message": reply, "id": visit.text("id").lower(), "place": place})
+    shown = {"message": reply, "id": visit.text("id").lower(), "place": place, "visible": await _locate(visit, reply)}
+    return View("message.html", shown)
+
+
+async def _locate(visit: Visit, message: pb.GetMessageReply) -> Listed | pb.TracedMessage | None:
+    """Return a message's offset and time, or None if one look at its place or at the newest messages misses it."""
+    identity, topic, queue = visit.parsed("id", parsing.identity, b""), message.topic, message.queue
+    found: list[Listed | pb.TracedMessage] = []
+    with suppress(Refused, TimeoutError):
+        async with asyncio.timeout(ANSWER_S_MAX):
+            if visit.text("offset"):
+                offset = visit.number("offset", most=2**63 - 2)
+                request = pb.BrowseRequest(topic=topic, queue=queue, offset=offset, records_max=1)
+                found += listed((await visit.admin.browse(request, visit.principal)).deliveries)
+            for age_ms in () if found else RECENT_MS:
+                trace = pb.TraceQueueRequest(
+                    topic=topic, queue=queue, key=identity.hex(), id_only=True, since_time_ms=now_ms() - age_ms
+                )
+                traced = (await visit.admin.trace_queue(trace, visit.principal)).messages
+                if found := [each for each in traced if each.HasField("offset")]:
+                    break
+    return next((each for each in found if each.message_id == identity), None)
 
 
 async def _download(visit: Visit) -> Download:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from tallymq._shared.cluster.health import Finding, examine
@@ -32,6 +32,15 @@ class _Measure(NamedTuple):
     tone: str
     read: Callable[[Sample], float | None]
     combine: Callable[[Iterable[float]], float] = sum
+    needs_all_shards: bool = False
+    """Whether a sample that lacks a shard leaves a gap, because the sum would be too low."""
+
+    def of(self, samples: Sequence[Sample]) -> float | None:
+        """Return the value of one slot, or None if it is unknown."""
+        if self.needs_all_shards and any(each.is_partial for each in samples):
+            return None
+        values = [value for value in map(self.read, samples) if value is not None]
+        return self.combine(values) if values else None
 
 
 _CHARTS: dict[str, tuple[charts.Unit, *tuple[_Measure, ...]]] = {
@@ -46,9 +55,9 @@ _CHARTS: dict[str, tuple[charts.Unit, *tuple[_Measure, ...]]] = {
         _Measure("p99", "info", lambda each: each.write_p99_us / 1_000 or None, max),
         _Measure("p50", "good", lambda each: each.write_p50_us / 1_000 or None, max),
     ),
-    "lag": (charts.DURATION, _Measure("", "info", lambda each: each.lag_ms, max)),
-    "in_doubt": (charts.COUNT, _Measure("", "info", lambda each: each.in_doubt)),
-    "dead_letters": (charts.COUNT, _Measure("", "info", lambda each: each.dead_letters)),
+    "lag": (charts.DURATION, _Measure("", "info", lambda each: each.lag_ms or (0 if each.has_lags else None), max)),
+    "in_doubt": (charts.COUNT, _Measure("", "info", lambda each: each.in_doubt, needs_all_shards=True)),
+    "dead_letters": (charts.COUNT, _Measure("", "info", lambda each: each.dead_letters, needs_all_shards=True)),
     "disk": (charts.SIZE, _Measure("", "info", lambda each: each.free_bytes, min)),
 }
 
@@ -74,8 +83,7 @@ def window_of(history: History, newest: int, minutes: int = 0) -> Window:
     ages = [f"{age_text((newest - slot) * INTERVAL_MS)} ago" if slot < newest else "Now" for slot in slots]
 
     def series(measure: _Measure) -> charts.Series:
-        values = [[value for value in map(measure.read, samples) if value is not None] for samples in by_slot]
-        return charts.Series(measure.label, measure.tone, [measure.combine(each) if each else None for each in values])
+        return charts.Series(measure.label, measure.tone, [*map(measure.of, by_slot)])
 
     drawn = {name: charts.chart([*map(series, measures)], unit, ages) for name, (unit, *measures) in _CHARTS.items()}
     # The nodes of a new cluster start moments apart, and a busy node may take its newest sample late.
@@ -116,7 +124,7 @@ async def _overview(visit: Visit) -> View:
         "findings": [(each, _address(each)) for each in health.findings[:FINDINGS_MAX]],
         "rates": rates,
         "dead_letters": +dead_letters,
-        "lags": leader[0].report.group_lags if leader else None,
+        "lags": leader[0].report.group_lags if leader else (),
         "overdue_ms": max(map(overdue_ms, leader[0].report.group_lags), default=0) if leader else 0,
         "stalled": len(stalled_groups(nodes)),
         "window": await asyncio.to_thread(window_of, history, newest, minutes),

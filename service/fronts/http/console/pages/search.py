@@ -11,9 +11,10 @@ from typing import NamedTuple
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
-from tallymq.proto.broker_logic.encoding import transaction_message
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
 from tallymq.service.core.errors import Error, ignoring
+from tallymq.service.fronts.http.console.pages.transactions import Row, rows_of
+from tallymq.service.fronts.http.console.survey import is_leaderless
 from tallymq.service.fronts.http.console.visit import ROWS, Done, Page, View, Visit, url
 from tallymq.service.fronts.http.deliveries import Listed, listed
 
@@ -38,19 +39,19 @@ async def _search(visit: Visit) -> View | Done:
     if is_id and not goes_on and (page := await _page_of(visit, bytes.fromhex(key))):
         return Done(url(page, id=key.lower()))
     until_s = time.monotonic() + (LATER_SCAN_S if goes_on else SCAN_S)
-    (doubts, after, missing), (found, place) = await asyncio.gather(
+    (doubts, after, missing), (found, place, skipped) = await asyncio.gather(
         _scan_in_doubt(visit, until_s)
         if visit.text("after") or not goes_on
         else asyncio.sleep(0, _Doubts([], b"", [])),
-        _scan(visit, until_s) if visit.text("at") or not goes_on else asyncio.sleep(0, _Visible([], {})),
+        _scan(visit, until_s) if visit.text("at") or not goes_on else asyncio.sleep(0, _Visible([], {}, set())),
     )
     more = url("search", q=key, **visit.kept("topic", "since"), **place, after=after.hex()) if place or after else ""
-    shown = {"doubts": doubts, "messages": found, "missing": missing, "more": more, "at": place.get("at")}
+    shown = {"doubts": doubts, "messages": found, "missing": {*missing, *skipped}, "more": more, "at": place.get("at")}
     return View("search.html", {"key": key, "is_id": is_id, "goes_on": goes_on, **shown})
 
 
 class _Doubts(NamedTuple):
-    transactions: list[pb.Transaction]
+    transactions: list[Row]
     after: bytes
     missing_shards: list[int]
 
@@ -59,15 +60,16 @@ class _Visible(NamedTuple):
     messages: list[Listed]
     place: dict[str, object]
     """The arguments with which the scan goes on; empty if it is complete."""
+    missing_shards: set[int]
 
 
 async def _scan_in_doubt(visit: Visit, until_s: float) -> _Doubts:
     wanted = TransactionFilter(key=key_of(visit), topic=visit.text("topic"))
-    found, after = list[pb.Transaction](), visit.parsed("after", parsing.place, b"")
+    found, after = list[Row](), visit.parsed("after", parsing.place, b"")
     while True:
         call = visit.core.forwarding.call
         page = await call(TransactionAdmin.list_transactions, visit.principal, wanted, after, ROWS - len(found))
-        found += map(transaction_message, page.transactions)
+        found += rows_of(page.transactions)
         after = page.next
         if not after or len(found) == ROWS or time.monotonic() > until_s:
             return _Doubts(found, after, page.missing_shards)
@@ -95,12 +97,20 @@ async def _scan(visit: Visit, until_s: float) -> _Visible:
         offset=visit.number("offset", most=2**63 - 1),
     )
     found, size_bytes, calls = list[Listed](), 0, 0
+    missing = set[int]()
     async with aclosing(_topics(visit)) as topics:
         async for topic in topics:
             request.topic = topic.name
             while request.queue < len(topic.queue_shards):
                 if len(found) >= ROWS or size_bytes > FOUND_BYTES_MAX or (calls and time.monotonic() > until_s):
-                    return _Visible(found, {"at": topic.name, "queue": request.queue, "offset": request.offset})
+                    return _Visible(
+                        found, {"at": topic.name, "queue": request.queue, "offset": request.offset}, missing
+                    )
+                if is_leaderless(visit, shard := topic.queue_shards[request.queue]):
+                    missing.add(shard)
+                    request.queue += 1
+                    request.offset = 0
+                    continue
                 request.records_max = ROWS - len(found)
                 reply = await visit.admin.find_messages(request, visit.principal)
                 found += listed(reply.deliveries)
@@ -110,7 +120,7 @@ async def _scan(visit: Visit, until_s: float) -> _Visible:
                     (request.queue + 1, 0) if is_done else (request.queue, reply.next_offset)
                 )
             request.queue = request.offset = 0
-    return _Visible(found, {})
+    return _Visible(found, {}, missing)
 
 
 async def _topics(visit: Visit) -> AsyncGenerator[pb.Topic]:

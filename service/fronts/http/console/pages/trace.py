@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 
 from google.protobuf.message import Message as Protobuf
 
@@ -12,6 +13,7 @@ from tallymq.proto import parsing
 from tallymq.proto.broker_logic.trace import Trace, check_trace
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.pages.search import key_of
+from tallymq.service.fronts.http.console.survey import is_leaderless
 from tallymq.service.fronts.http.console.visit import Page, View, Visit, invalid, url
 
 SEARCH_S = 8.0
@@ -33,7 +35,16 @@ async def _trace(visit: Visit) -> View:
     async def call(request: Protobuf, _: object) -> object:
         return await visit.admin.answer(type(request).__name__.removesuffix("Request"), request, visit.principal)
 
-    query = Query(key, topic, "", since_ms, until_ms, duration_s_max=SEARCH_S, before=_before(visit))
+    query = Query(
+        key,
+        topic,
+        "",
+        since_ms,
+        until_ms,
+        duration_s_max=SEARCH_S,
+        before=_before(visit),
+        is_leaderless=partial(is_leaderless, visit),
+    )
     search = Search(call, Refused, query)
     await search.run()
     reason = "The command line has no time limit, and can also read the sender's outbox and the receiver's inbox."
