@@ -59,7 +59,7 @@ class Core:
         self.cluster_name = forwarding.cluster_name
         self.metrics = forwarding.metrics
         self.draining = forwarding.draining
-        self.is_removed = local.is_removed if local else lambda: False
+        self.is_removed: Callable[[], bool] = local.is_removed if local else lambda: False
 
     async def _check_producer(self, principal: Principal) -> None:
         if principal.name:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
 
@@ -61,7 +61,7 @@ class Broker:
             dispatcher.add(handlers)
         self.node = cluster.node
         self.cluster_name = cluster.name
-        self.is_removed = lambda: cluster.host.is_removed
+        self.is_removed: Callable[[], bool] = lambda: cluster.host.is_removed
         """Tells whether this node has been removed from its cluster."""
         self.dispatcher = dispatcher
         self.handler_watches = handler_watches

@@ -83,7 +83,7 @@ class Console:
     def fill(self, **values: str) -> None:
         """Set form fields by name."""
         for name, value in values.items():
-            field = self.main.locator(f"[name={name}]:not([type=hidden])")
+            field = self.main.locator(f"[name={name}]:not([type=hidden])").first
             if field.evaluate("each => each.tagName") == "SELECT":
                 field.select_option(value)
             else:

@@ -40,3 +40,8 @@ async def test_a_user_who_may_not_describe_the_cluster_gets_none_of_its_figures(
             page = await text_of(http, address, headers=ann)
             assert "needs the permission to describe the cluster" in page
             assert secret not in page
+
+
+async def test_a_switch_leads_back_to_the_filtered_map(tab):
+    form = await tab.form("/console/map/topic/pause?name=orders", {"Referer": f"{tab.http.url}/console/map?q=ord"})
+    assert (await form.submit()).reply.headers["Location"] == "/console/map?q=ord"

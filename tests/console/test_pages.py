@@ -154,7 +154,7 @@ def test_a_transaction_is_rolled_back_and_the_first_decision_wins(console, api):
     api.call(f"POST /transactions/{second['transaction_id']}/commit")
     console.fill(reason="too late", operator="ops")
     console.click("Roll back")
-    console.fails(409, "ALREADY_COMMITTED")
+    console.shows("Nothing was changed: the transaction is committed already")
 
 
 @pytest.mark.soak

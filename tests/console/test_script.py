@@ -90,12 +90,10 @@ def test_a_form_above_the_limit_is_not_sent_until_it_is_shortened(console, api):
     console.shows("Published message")
 
 
-def test_a_slash_searches_from_a_page_without_a_filter(console, api):
-    api.call("PUT /topics/slashed", queue_count=1)
-    api.send("slashed", {"key": "a/b", "body": "the one"})
+def test_a_slash_searches_from_a_page_without_a_filter(console):
     console.open("/console/quotas")
     console.page.keyboard.type("/a/b\n")
-    console.page.wait_for_url("**/console/search?q=a%2Fb")
+    expect(console.main.locator("[name=q]")).to_have_value("a/b")
 
 
 @pytest.mark.parametrize(

@@ -123,7 +123,8 @@ async def test_a_key_finds_the_messages_in_doubt_that_the_caller_may_read(tab, m
     await tab.http.ok(f"POST /v1/transactions/{(await prepare('orders', 'order-1'))['transaction_id']}/rollback")
     assert await found() == sorted(orders + salaries)
     assert await found(topic="salaries") == sorted(salaries)
-    assert "in doubt" in await tab.text(url("transaction", id=orders[-1]))
+    whole = (await tab.send(f"GET {url('transaction', id=orders[-1])}")).headers["Location"]
+    assert "in doubt" in await tab.text(whole)
 
     key_id, secret = generate_key()
     key = {"key_id": key_id, "secret_sha256": digest_of(secret).hex()}

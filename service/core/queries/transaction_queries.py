@@ -98,7 +98,7 @@ def parts(shard: Shard, places: list[tuple[int, int, int]], bytes_max: int) -> l
     found = list[Part | None]()
     for index, batch, record in places:
         half = lookup.half(shard.view, index, batch, with_decisions=False)
-        part = half and _part(shard, half, record, reads_keys=bytes_max > 0)
+        part = None if half is None else _part(shard, half, record, reads_keys=bytes_max > 0)
         bytes_max -= part.read_bytes if part else 0
         found.append(part)
     return found

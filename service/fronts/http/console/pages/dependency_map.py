@@ -67,7 +67,15 @@ async def _ask_limit(visit: Visit) -> Prompt:
         "rate_limit", "Rate limit", topic.settings.max_rate or "off", "Messages per second, or off.", required=True
     )
     plan = ["Above this rate, producers are told to wait and retry.", "Decisions and deliveries go on."]
-    return Prompt(f"Limit the rate of {topic.name}", "Apply", url("map"), plan, [field], visit.kept("name"))
+    return Prompt(
+        f"Limit the rate of {topic.name}",
+        "Apply",
+        url("map"),
+        plan,
+        [field],
+        visit.kept("name"),
+        basis=topic.settings.max_rate,
+    )
 
 
 async def _limit(visit: Visit) -> Done:
@@ -79,8 +87,9 @@ async def _limit(visit: Visit) -> Done:
 def _on_the_map(action: Action) -> Action:
     """Return an action of another page that leads back to the map."""
 
-    async def ask(visit: Visit) -> Prompt:
-        return replace(await action.ask(visit), back=url("map"))
+    async def ask(visit: Visit) -> Prompt | Done:
+        prompt = await action.ask(visit)
+        return prompt._replace(to=url("map")) if isinstance(prompt, Done) else replace(prompt, back=url("map"))
 
     async def run(visit: Visit) -> Done:
         done = await action.run(visit)
