@@ -192,8 +192,8 @@ class TraceOperations(Caller):
             until: Leave out what became visible later.
             sent_from: The sender's database, in any form that a client's `checker` takes.
             inbox: The receiver's database, likewise.
-            limit: How many messages, 1 to 1,000. Unfinished ones are added beyond it: up to as many that a group
-                has begun, that wait, and that are dead letters.
+            limit: How many of the newest messages, 1 to 1,000. The oldest unfinished ones are added: up to as many
+                that a group has begun, that wait, and that are dead letters.
             progress: Called on the client's event loop with the shards and queues that are done, their total, and the
                 number of messages read.
             timeout_s: Overrides the client's timeout, for each call to the broker.

@@ -144,7 +144,7 @@ class TransactionList:
     Attributes:
         transactions: By shard, oldest first.
         next: Pass it as `after` to continue. None if there are no more.
-        in_doubt_total: All transactions in doubt, whatever was selected.
+        in_doubt_total: All messages in doubt, whatever was selected.
         unanswered_total: How many of those had 15 unanswered checks in a row.
         missing_shards: Shards that are left out, because they have no leader now.
 
@@ -176,7 +176,7 @@ class TransactionOperations(Caller):
         after: str | None = None,
         timeout_s: float | None = None,
     ) -> TransactionList:
-        """List transactions.
+        """List transactions. One of several messages is listed once while it is in doubt.
 
         Args:
             in_doubt: Only undecided ones.

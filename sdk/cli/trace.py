@@ -72,7 +72,7 @@ _ROW = tuple(Column(name.upper(), name) for name in ("table", "id", "state", "to
     type=click.IntRange(1, LIMIT_MAX),
     default=20,
     show_default=True,
-    help="How many, besides unfinished ones.",
+    help="How many of the newest, besides unfinished ones.",
 )
 @pass_run
 def trace(run: Run, /, since: int | None, until: int | None, **fields: Any) -> None:  # noqa: ANN401 - from click

@@ -59,6 +59,16 @@ def test_a_page_whose_refresh_hangs_or_fails_says_that_it_is_out_of_date(console
     console.errors[:] = [each for each in console.errors if "status of 404" not in each]
 
 
+def test_a_users_page_refreshes_and_links_to_the_records_about_the_user(console, api):
+    api.call("POST /users/watched/grant", grants=[{"permission": "consume", "kind": "topic", "pattern": "first"}])
+    open_with_clock(console, "/console/user?name=watched")
+    api.call("POST /users/watched/grant", grants=[{"permission": "consume", "kind": "topic", "pattern": "second"}])
+    refresh(console)
+    console.shows("second")
+    console.click("Records about it")
+    console.shows("add_grants")
+
+
 def test_a_double_click_submits_once_and_the_keyboard_copies_the_key(console):
     console.context.grant_permissions(["clipboard-read", "clipboard-write"])
     posts = []
