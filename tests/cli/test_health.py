@@ -347,7 +347,8 @@ def test_an_overloaded_node_is_a_notice_until_it_sheds_normal_topics() -> None:
 def test_lagging_groups_are_one_notice() -> None:
     whole = well()
     for group, minutes in (("nobody's", 50_000), ("bank", 16), ("busy", 14)):
-        whole.answers[0].report.group_lags.add(group=group, topic="t", messages=1_234, age_ms=minutes * 60_000)
+        age_ms = minutes * 60_000
+        whole.answers[0].report.group_lags.add(group=group, topic="t", messages=1_234, age_ms=age_ms, overdue_ms=age_ms)
     (finding,) = examine(whole, {}, NOW_MS).findings
     assert (finding.check, finding.severity, finding.subject) == ("groups", "notice", "nobody's")
     assert finding.message == (
@@ -402,7 +403,9 @@ def test_a_group_that_acknowledges_nothing_is_a_notice_with_its_last_error() -> 
 def test_an_unread_topic_is_a_notice_with_both_cures_that_blames_no_handler() -> None:
     whole = well()
     whole.answers[0].report.unread_topics.add(group="shop", topic="clicks", duration_ms=3_600_000)
-    whole.answers[0].report.group_lags.add(group="shop", topic="clicks", messages=9, age_ms=3_600_000)
+    whole.answers[0].report.group_lags.add(
+        group="shop", topic="clicks", messages=9, age_ms=3_600_000, overdue_ms=3_600_000
+    )
 
     (finding,) = examine(whole, {}, NOW_MS).findings
 
@@ -600,7 +603,9 @@ def test_a_small_topic_is_not_blamed_for_a_full_disk() -> None:
     whole = well()
     report = whole.answers[1].report
     report.MergeFrom(admin.NodeReport(free_bytes=600 << 20, free_bytes_min=512 << 20))
-    assert "purge or delete a topic" in examine(whole, {}, NOW_MS).findings[0].action, "0.4.0 lists no topics"
+    assert "purge or delete a topic" in examine(whole, {}, NOW_MS).findings[0].action, (
+        "a caller without a grant sees no topics"
+    )
     report.MergeFrom(admin.NodeReport(log_bytes=4 << 20, state_bytes=35 << 20))
     report.largest_topics.add(topic="orders", size_bytes=71)
     (finding,) = examine(whole, {}, NOW_MS).findings

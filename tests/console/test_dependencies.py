@@ -63,7 +63,7 @@ def test_absent_consumers_lag_pauses_and_leaderless_shards_are_marked():
     no_leader(nodes)
     nodes.answers[0].report.idle_consumers.add(group="mail", duration_ms=45_000)
     for group, age_ms in (("mail", 61_000), ("billing", 59_000)):
-        nodes.answers[0].report.group_lags.add(group=group, age_ms=age_ms)
+        nodes.answers[0].report.group_lags.add(group=group, age_ms=age_ms, overdue_ms=age_ms)
     assert troubles(graph(nodes, options={"stock": [GroupOptions("orders", paused=True)]})) == [
         ("clicks", "A shard has no leader"),
         ("mail", "No consumer for 45s", "Behind by 1m1s"),

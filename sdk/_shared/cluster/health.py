@@ -13,7 +13,6 @@ from tallymq._base.dead_letter_counts import totals_by_group
 from tallymq._base.formats import counted, duration_text, size_text, time_text
 from tallymq._shared.cluster.credentials import credential_notices
 from tallymq._shared.cluster.damage import damaged_nodes, needs_recovery, recovery_advice
-from tallymq._shared.cluster.lag import overdue_ms
 from tallymq._shared.cluster.links import cut_gateway_texts, cut_gateways, missing_link_texts, unlinked_peers
 from tallymq._shared.cluster.node_states import node_state_notices
 from tallymq._shared.cluster.setup import NAME_OTHERS, setup_notices
@@ -514,12 +513,12 @@ def _dead_letters(counts: Mapping[tuple[str, str], int] | None, cluster_view: Su
 def _groups(cluster_view: Survey) -> Iterator[Finding]:
     """Report lagging groups in one finding: abandoned groups lag for ever."""
     leader = cluster_view.leader(0)
-    lags = [lag for lag in leader[0].report.group_lags if overdue_ms(lag) > GROUP_BEHIND_MS_MAX] if leader else []
+    lags = [lag for lag in leader[0].report.group_lags if lag.overdue_ms > GROUP_BEHIND_MS_MAX] if leader else []
     # An unread topic has its own finding, with the true cause.
     unread = {(each.group, each.topic) for each in unread_topics(cluster_view)}
     lags = [lag for lag in lags if (lag.group, lag.topic) not in unread]
     if lags:
-        first = max(lags, key=overdue_ms)
+        first = max(lags, key=lambda lag: lag.overdue_ms)
         others = f" Others that are behind: {len(lags) - 1:,}." if len(lags) > 1 else ""
         message = (
             f"Group {first.group} has not finished {counted(first.messages, 'message')} of {first.topic}, "

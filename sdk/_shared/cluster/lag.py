@@ -13,11 +13,6 @@ def in_seconds(duration_ms: int) -> str:
     return duration_text(round(duration_ms, -3) or duration_ms)
 
 
-def overdue_ms(lag: admin.GroupLag) -> int:
-    """Return how far a group is behind, without planned waits. A node before 0.8.0 reports only the age."""
-    return lag.overdue_ms if lag.HasField("overdue_ms") else lag.age_ms
-
-
 def lag_item(lags: Sequence[admin.GroupLag]) -> dict[str, object]:
     """Return the lag on one or more topics as `-o json` prints it. Without any, the figures are unknown."""
     is_known = bool(lags) and all(lag.HasField("drain_ms") for lag in lags)

@@ -12,7 +12,6 @@ from typing import Literal, NamedTuple
 
 from tallymq._base.formats import counted, show_rate
 from tallymq._shared.cluster.health import GROUP_BEHIND_MS_MAX
-from tallymq._shared.cluster.lag import overdue_ms
 from tallymq._shared.cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.fronts.http.console.activity import Rates
@@ -144,7 +143,8 @@ class _Reported:
                 self._silent_ms[each.group] = max(self._silent_ms[each.group], each.duration_ms)
         report = leader[0].report if (leader := nodes.leader(0)) else pb.NodeReport()
         self._idle_ms = {each.group: each.duration_ms for each in report.idle_consumers}
-        self._lag_ms = {each.group: overdue_ms(each) for each in sorted(report.group_lags, key=overdue_ms)}
+        lags = sorted(report.group_lags, key=lambda lag: lag.overdue_ms)
+        self._lag_ms = {lag.group: lag.overdue_ms for lag in lags}
 
     def of_producer(self, group: Vertex) -> Iterator[Condition]:
         if group.name in self._silent_ms:

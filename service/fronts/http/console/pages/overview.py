@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from tallymq._shared.cluster.health import Finding, examine
-from tallymq._shared.cluster.lag import overdue_ms
 from tallymq._shared.cluster.stalls import stalled_groups
 from tallymq.service.core.admin.cluster.monitoring import INTERVAL_MS, Sample
 from tallymq.service.fronts.http.console import charts
@@ -125,7 +124,7 @@ async def _overview(visit: Visit) -> View:
         "rates": rates,
         "dead_letters": +dead_letters,
         "lags": leader[0].report.group_lags if leader else (),
-        "overdue_ms": max(map(overdue_ms, leader[0].report.group_lags), default=0) if leader else 0,
+        "overdue_ms": max((lag.overdue_ms for lag in leader[0].report.group_lags), default=0) if leader else 0,
         "stalled": len(stalled_groups(nodes)),
         "window": await asyncio.to_thread(window_of, history, newest, minutes),
         "spans": SPANS_MINUTES,
