@@ -19,9 +19,9 @@ DAY_MS = 86_400_000
 QUEUE = QueueId(TOPIC, 1, 0)
 
 
-async def commit(node, key=None):
+async def commit(node, **options):
     async with AsyncTally(f"tally://{node.node.address}", group="bank-a", timeout_s=SECONDS) as tally:
-        await (await tally.prepare(TOPIC, "transfer", key=key)).commit()
+        await (await tally.prepare(TOPIC, "transfer", **options)).commit()
 
 
 async def scan_after(node, days):
