@@ -600,7 +600,7 @@ class UpdateGroupReply(_message.Message):
     def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ..., missing_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ResetGroupRequest(_message.Message):
-    __slots__ = ("group", "topic", "to", "time_ms", "offset", "queue", "reapply", "dry_run", "operator", "request_id", "until_time_ms", "until_offset")
+    __slots__ = ("group", "topic", "to", "time_ms", "offset", "queue", "reapply", "dry_run", "operator", "request_id", "until_time_ms", "until_offset", "planned_offsets")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
@@ -613,6 +613,7 @@ class ResetGroupRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    PLANNED_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     to: ResetTo
@@ -625,7 +626,8 @@ class ResetGroupRequest(_message.Message):
     request_id: str
     until_time_ms: int
     until_offset: int
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., to: _Optional[_Union[ResetTo, str]] = ..., time_ms: _Optional[int] = ..., offset: _Optional[int] = ..., queue: _Optional[int] = ..., reapply: bool = ..., dry_run: bool = ..., operator: _Optional[str] = ..., request_id: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., until_offset: _Optional[int] = ...) -> None: ...
+    planned_offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., to: _Optional[_Union[ResetTo, str]] = ..., time_ms: _Optional[int] = ..., offset: _Optional[int] = ..., queue: _Optional[int] = ..., reapply: bool = ..., dry_run: bool = ..., operator: _Optional[str] = ..., request_id: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., until_offset: _Optional[int] = ..., planned_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ResetGroupReply(_message.Message):
     __slots__ = ("reset", "queues")
@@ -806,7 +808,7 @@ class DeleteDeadLettersReply(_message.Message):
     def __init__(self, deleted: _Optional[int] = ..., left: _Optional[int] = ..., more: bool = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class BrowseDeadLettersRequest(_message.Message):
-    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "unchecked")
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "unchecked", "ignore_case")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -815,6 +817,7 @@ class BrowseDeadLettersRequest(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     UNCHECKED_FIELD_NUMBER: _ClassVar[int]
+    IGNORE_CASE_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message_id: bytes
@@ -823,7 +826,8 @@ class BrowseDeadLettersRequest(_message.Message):
     after: bytes
     limit: int
     unchecked: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., unchecked: bool = ...) -> None: ...
+    ignore_case: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., unchecked: bool = ..., ignore_case: bool = ...) -> None: ...
 
 class BrowseDeadLettersReply(_message.Message):
     __slots__ = ("dead_letters", "next")
@@ -834,7 +838,7 @@ class BrowseDeadLettersReply(_message.Message):
     def __init__(self, dead_letters: _Optional[_Iterable[_Union[DeadLetter, _Mapping]]] = ..., next: _Optional[bytes] = ...) -> None: ...
 
 class RedriveDeadLettersRequest(_message.Message):
-    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "include_overtaken")
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "include_overtaken", "ignore_case")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -844,6 +848,7 @@ class RedriveDeadLettersRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
+    IGNORE_CASE_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message_id: bytes
@@ -853,10 +858,11 @@ class RedriveDeadLettersRequest(_message.Message):
     limit: int
     dry_run: bool
     include_overtaken: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., include_overtaken: bool = ...) -> None: ...
+    ignore_case: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., include_overtaken: bool = ..., ignore_case: bool = ...) -> None: ...
 
 class RedriveUnlessOvertakenRequest(_message.Message):
-    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run")
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "ignore_case")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -865,6 +871,7 @@ class RedriveUnlessOvertakenRequest(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    IGNORE_CASE_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message_id: bytes
@@ -873,7 +880,8 @@ class RedriveUnlessOvertakenRequest(_message.Message):
     after: bytes
     limit: int
     dry_run: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    ignore_case: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., ignore_case: bool = ...) -> None: ...
 
 class ScanGroupRequest(_message.Message):
     __slots__ = ("group", "topic", "queue", "offset", "since_time_ms", "with_keys", "with_outbox_ids")
@@ -1086,7 +1094,7 @@ class RedeliverMessagesReply(_message.Message):
     def __init__(self, count: _Optional[int] = ...) -> None: ...
 
 class DiscardDeadLettersRequest(_message.Message):
-    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run")
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "ignore_case")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -1095,6 +1103,7 @@ class DiscardDeadLettersRequest(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    IGNORE_CASE_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message_id: bytes
@@ -1103,7 +1112,8 @@ class DiscardDeadLettersRequest(_message.Message):
     after: bytes
     limit: int
     dry_run: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    ignore_case: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., ignore_case: bool = ...) -> None: ...
 
 class HandledDeadLetters(_message.Message):
     __slots__ = ("count", "next", "page", "time_ms", "overtaken_ids", "maybe_overtaken_ids", "checked", "left_out")

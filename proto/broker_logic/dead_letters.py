@@ -57,6 +57,7 @@ class Selection(Struct, frozen=True):
     until_time_ms: int = 0
     after: bytes = b""
     limit: int = 0
+    ignore_case: bool = False
 
 
 class Place(NamedTuple):
@@ -125,8 +126,11 @@ class Page:
         self._group, self._queue_count = selection.group, len(topic.queue_shards)
         self._place = place._replace(end=place.end or queue.next_offset)
         guarded = (INBOX_PRUNED, REPAIR_HELD) if for_redrive and not selection.message_id else ()
-        excluded = tuple(each for each in guarded if each not in selection.reason)
-        criteria = Criteria(selection.message_id, selection.reason, selection.until_time_ms, place.run, excluded)
+        reason = selection.reason.casefold() if selection.ignore_case else selection.reason
+        excluded = tuple(each for each in guarded if each not in reason)
+        criteria = Criteria(
+            selection.message_id, reason, selection.until_time_ms, place.run, excluded, selection.ignore_case
+        )
         end, limit = place.stop or self._place.end, selection.limit or LIMIT_DEFAULT
         self.letters, self._stop = select(view, selection.group, queue, criteria, place.offset, end, limit)
         self._records: list[bytes] = []

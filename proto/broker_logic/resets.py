@@ -12,7 +12,14 @@ from msgspec.structs import asdict, replace
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.bounds import CLOCK_SKEW_MS_MAX
 from tallymq.proto.broker_logic.errors import Error, Refused
-from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range, check_text
+from tallymq.proto.broker_logic.validation import (
+    QUEUE_COUNT_MAX,
+    TIME_MS_MAX,
+    check_items,
+    check_name,
+    check_range,
+    check_text,
+)
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
 from tallymq.txn.model.commands import BeginReset, CopyPosition, ResetQueue
 from tallymq.txn.model.keys import NUMBER_MAX
@@ -40,6 +47,7 @@ class ResetRequest:
     request_id: str = ""
     until_time_ms: int = 0
     until_offset: int = 0
+    planned_offsets: tuple[int, ...] = ()
 
     @property
     def target(self) -> tuple[int, int]:
@@ -62,7 +70,9 @@ class ResetResult:
 
 def request_of(message: pb.ResetGroupRequest) -> ResetRequest:
     """Decode a request."""
-    return ResetRequest(**{"group": "", "topic": ""} | {field.name: value for field, value in message.ListFields()})
+    given = {field.name: value for field, value in message.ListFields()}
+    given["planned_offsets"] = tuple(message.planned_offsets)
+    return ResetRequest(**{"group": "", "topic": ""} | given)
 
 
 def check_reset(request: ResetRequest, now_ms: int) -> None:
@@ -81,6 +91,9 @@ def check_reset(request: ResetRequest, now_ms: int) -> None:
     if request.offset and request.to != pb.RESET_TO_OFFSET:
         raise Refused(Error.OUT_OF_RANGE, "offset is only for a reset to an offset")
     check_past(request.time_ms, now_ms, "Check the time zone. To skip all stored messages, reset to `latest`.")
+    check_items(len(request.planned_offsets), 0, QUEUE_COUNT_MAX, "planned_offsets")
+    if request.planned_offsets and (request.to != pb.RESET_TO_LATEST or request.reapply):
+        raise Refused(Error.OUT_OF_RANGE, "planned_offsets is only for a reset to the end, without reapply")
     if request.bound:
         _check_bound(request, now_ms)
 
@@ -129,6 +142,20 @@ def queues_to_reset(request: ResetRequest, topic: TopicInfo) -> Sequence[int]:
 def bounded(plans: Sequence[QueuePlan], to_bound: Sequence[QueuePlan]) -> list[QueuePlan]:
     """Return plans whose replay epoch ends where a reset to the bound would continue."""
     return [replace(plan, until_offset=end.target_offset) for plan, end in zip(plans, to_bound, strict=True)]
+
+
+def as_planned(request: ResetRequest, plans: list[QueuePlan]) -> list[QueuePlan]:
+    """Return the plans of a reset to the end, which stop where the queues ended in its dry run. Raises Refused."""
+    if not request.planned_offsets:
+        return plans
+    if len(request.planned_offsets) != len(plans):
+        detail = f"the plan was for {len(request.planned_offsets)} queues, and the reset is for {len(plans)}"
+        raise Refused(Error.OUT_OF_RANGE, detail, hint="Plan the reset again.")
+    # A group that has passed the planned end meanwhile must not go back.
+    return [
+        replace(plan, target_offset=min(max(planned, plan.first_offset, plan.floor_offset), plan.end_offset))
+        for plan, planned in zip(plans, request.planned_offsets, strict=True)
+    ]
 
 
 def begin_command(request: ResetRequest, topic: TopicInfo, plans: Sequence[QueuePlan], principal: str) -> BeginReset:

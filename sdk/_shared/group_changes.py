@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from tallymq._base.formats import counted
+
 TOPICS_NAMED_MAX = 5
+REAPPLIED_SENDS = (
+    "What their handlers publish keeps its ids, so the next inbox skips it, even if its body has changed. A Python "
+    "handler that starts a saga, or publishes with `batch=`, is rolled back, with a dead letter `repair held`."
+)
 
 
 def other_pauses(resumed_topic: str, paused_topics: Sequence[str], *, is_group_paused: bool) -> str:
@@ -17,3 +23,29 @@ def other_pauses(resumed_topic: str, paused_topics: Sequence[str], *, is_group_p
     if len(paused_topics) > TOPICS_NAMED_MAX:
         named += f" and {len(paused_topics) - TOPICS_NAMED_MAX:,} more"
     return f"The group stays paused on {named}, until you resume it there too."
+
+
+def trimmed_warning(group: str, topic: str, to: str) -> str:
+    """Return the warning for a reset to a time from which messages may be gone."""
+    return (
+        f"Topic {topic} no longer reaches back to {to}: retention or a purge has removed messages. Group {group} gets "
+        "only those that are left."
+    )
+
+
+def reset_effects(replayed: int, skipped: int, dead_letters: int) -> list[str]:
+    """Return what a reset's counts mean. `dead_letters` are those on the queues where the group goes back."""
+    effects = []
+    if dead_letters:
+        effects.append(
+            f"Up to {counted(dead_letters, 'dead letter')} will leave the list: each one from the position on is "
+            "delivered again."
+        )
+    if replayed:
+        effects.append(
+            "Dead letters that were deleted are delivered again too. A message that was redriven comes once more for "
+            "each redrive."
+        )
+    if skipped:
+        effects.append("Skipped messages count as done. Only another reset, within the retention, brings them back.")
+    return effects

@@ -18,6 +18,7 @@ Internally, `_calls` runs a method, `_reading` turns a reply into a result, `_no
 
 from tallymq._shared.cluster.health import Finding
 from tallymq._shared.cluster.zones import ZoneLoss
+from tallymq._shared.purges import TopicPurge
 from tallymq.admin.access import AccessKey, AuthStatus, ExpiringCredential, Grant, PermissionCheck, User, UserKey
 from tallymq.admin.audit import AuditRecord
 from tallymq.admin.backups import Backup, BackupPruning, BackupRun
@@ -64,7 +65,6 @@ from tallymq.admin.messages import (
 from tallymq.admin.mirrors import Mirror, MirrorBacklog, MirroredTopic, MirrorSource
 from tallymq.admin.mqtt import MqttSession, RetainedMessage
 from tallymq.admin.operations import Admin, AsyncAdmin
-from tallymq.admin.purges import TopicPurge
 from tallymq.admin.results import (
     Group,
     GroupLag,

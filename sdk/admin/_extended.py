@@ -19,7 +19,7 @@ from tallymq.admin._publishing import STORED_ONCE_S, Publisher
 from tallymq.admin._reading import read
 from tallymq.admin.cluster import HistorySample
 from tallymq.admin.operations import Admin
-from tallymq.admin.results import GroupStatus, group_status_of
+from tallymq.admin.results import GroupReset, GroupStatus, group_status_of
 from tallymq.admin.traces import TracedMessage
 from tallymq.admin.transactions import Transaction
 from tallymq.exceptions import TallyError
@@ -69,6 +69,13 @@ class ExtendedAdmin(Admin):
     async def carry_out_purge(self, plan: PurgePlan, progress: Callable[[int], object]) -> TopicPurge:
         """The second half of `purge_topic`."""
         return await self._purge(plan, progress, None)
+
+    @operation
+    async def skip_as_planned(self, group: str, plan: GroupReset, queue: int | None, operator: str) -> GroupReset:
+        """Carry out the dry run of a reset to the end, without skipping the messages that have arrived since."""
+        request = pb.ResetGroupRequest(group=group, topic=plan.topic, to=pb.RESET_TO_LATEST, queue=queue)
+        request.planned_offsets.extend(each.target_offset for each in plan.queues)
+        return await self._reset(request, operator, None, dry_run=False)
 
     @operation
     async def decide_each(

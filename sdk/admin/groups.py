@@ -9,6 +9,7 @@ from typing import Literal
 from tallymq._base import times
 from tallymq._base.records import check_name
 from tallymq._base.topics import QUEUES_MAX
+from tallymq._shared.group_changes import trimmed_warning
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin import results
 from tallymq.admin._calls import Caller, built, check_count, operation, set_limits
@@ -275,8 +276,13 @@ class GroupOperations(Caller):
         """
         request = _reset_request(name, topic, to, offset, queue)
         _set_bound(request, until, until_offset)
-        request.MergeFrom(built(pb.ResetGroupRequest, operator=operator))
         request.reapply = reapply
+        return await self._reset(request, operator, timeout_s, dry_run=dry_run)
+
+    async def _reset(
+        self, request: pb.ResetGroupRequest, operator: str, timeout_s: float | None, *, dry_run: bool
+    ) -> GroupReset:
+        request.MergeFrom(built(pb.ResetGroupRequest, operator=operator))
         request.request_id = secrets.token_hex(16)
         if request.until_time_ms or request.until_offset:
             await self._require_bound_known(request, timeout_s)
@@ -288,13 +294,7 @@ class GroupOperations(Caller):
                 forbid_repeat(error, ACTS_AGAIN)
             raise
         if any(each.is_trimmed for each in reply.queues):
-            log.warning(
-                "Topic %s no longer reaches back to %s: retention or a purge has removed messages. Group %s gets only "
-                "those that are left.",
-                topic,
-                reply.reset.to,
-                name,
-            )
+            log.warning("%s", trimmed_warning(request.group, request.topic, reply.reset.to))
         return results.group_reset_of(reply.reset, reply.queues)
 
     async def _require_bound_known(self, request: pb.ResetGroupRequest, timeout_s: float | None) -> None:

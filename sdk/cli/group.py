@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from tallymq._shared.cluster.lag import in_seconds, with_drain_text
+from tallymq._shared.group_changes import other_pauses
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.admin import DeadLetterTrim, GroupSettings, GroupStatus
 from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
@@ -180,6 +181,10 @@ def _update(run: Run, name: str, flags: Item, *, create: bool = False) -> None:
         raise click.UsageError("A filter applies to one topic: give --topic.")
     reply = run.writer.change_group(name, flags, create=create)
     warn_of_slips(run.printer, f"Group {name} on {flags['topic']}", flags)
+    if flags.get("paused") is False:
+        paused = [topic for topic, options in reply.group.topic_options.items() if options.paused]
+        if others := other_pauses(str(flags.get("topic") or ""), paused, is_group_paused=reply.group.options.paused):
+            run.printer.say(f"Warning: {others}")
     if reply.missing_shards:
         run.printer.say(f"Shard {', '.join(map(str, reply.missing_shards))} gets the change once it has a leader.")
     _print_group(run, reply)

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from tallymq._shared.group_changes import REAPPLIED_SENDS, reset_effects
 from tallymq.admin import GroupReset
 from tallymq.cli.command import Command, Run, confirm, pass_run, yes_option
 from tallymq.cli.failure import required
@@ -88,13 +89,30 @@ def reset(
         given |= _bound(until, queue)
     for each in (name, topic):
         required(each, writes=yes and not dry_run)
-    if dry_run or not yes:
-        plan = run.reader.reset_group(name, topic, dry_run=True, **given)
-        _print(run.printer if dry_run else Printer("table", out=run.printer.err), name, plan, dry_run=True)
-        if dry_run:
-            return
-        confirm(f"Reset {name} on {topic}?", yes=yes)
-    _print(run.printer, name, run.writer.reset_group(name, topic, **given), dry_run=False)
+    if yes and not dry_run:
+        _print(run.printer, name, run.writer.reset_group(name, topic, **given), dry_run=False)
+        return
+    plan = run.reader.reset_group(name, topic, dry_run=True, **given)
+    printer = run.printer if dry_run else Printer("table", out=run.printer.err)
+    _print(printer, name, plan, dry_run=True)
+    if not printer.for_programs:
+        for effect in reset_effects(plan.replayed, plan.skipped, _dead_letters(run, name, plan)):
+            run.printer.say(effect)
+    if dry_run:
+        return
+    confirm(f"Reset {name} on {topic}?", yes=yes)
+    if given.get("to") == "latest":
+        done = run.writer.skip_as_planned(name, plan, queue, given["operator"])
+    else:
+        done = run.writer.reset_group(name, topic, **given)
+    _print(run.printer, name, done, dry_run=False)
+
+
+def _dead_letters(run: Run, name: str, plan: GroupReset) -> int:
+    """Count the group's dead letters on the queues where it goes back."""
+    rewound = {each.queue for each in plan.queues if each.replayed}
+    queues = run.reader.describe_group(name).queues if rewound else ()
+    return sum(each.dead_letters for each in queues if each.topic == plan.topic and each.queue in rewound)
 
 
 def _target(text: str, queue: int | None, option: str) -> Item:
@@ -144,8 +162,4 @@ def _print_reapplied(printer: Printer, done: GroupReset) -> None:
         printer.say(f"Consumers with an inbox apply the messages before {done.until} again{count}, and skip the rest.")
     else:
         printer.say("Consumers with an inbox apply the replayed messages again.")
-    printer.say(
-        "What their handlers publish keeps its ids, so the next inbox skips it, even if its body has changed. A "
-        "Python handler that starts a saga, or publishes with `batch=`, is rolled back, with a dead letter "
-        "`repair held`."
-    )
+    printer.say(REAPPLIED_SENDS)

@@ -278,7 +278,7 @@ class Admin:
         for earlier, _ in [] if request.dry_run else reset_queries.logged(self._view, group):
             if earlier.request_id == request.request_id:
                 return resets.reset_reply(resets.ResetResult(earlier, []))
-        plans = self._reset_plans(request, topic, request.target)
+        plans = resets.as_planned(request, self._reset_plans(request, topic, request.target))
         if request.bound:
             plans = resets.bounded(plans, self._reset_plans(request, topic, request.bound))
         command = resets.begin_command(request, topic, plans, "")

@@ -107,3 +107,27 @@ def test_a_node_that_would_ignore_the_bound_gets_only_a_dry_run(tallymq, server)
     server.will("ResetGroup", admin.ResetGroupReply(reset=admin.GroupReset(topic="orders", reapply=True)))
     assert "UPGRADE_UNFINISHED" in tallymq(*BOUNDED).err
     assert [each.dry_run for each in server.asked["ResetGroup"]] == [True]
+
+
+def test_a_confirmed_reset_to_the_end_stops_where_its_plan_did(tallymq, server, monkeypatch):
+    queues = [{"queue": 0, "target_offset": 3}, {"queue": 1, "target_offset": 0}]
+    server.will("ResetGroup", admin.ResetGroupReply(reset={"topic": "clicks", "skipped": 3}, queues=queues))
+    monkeypatch.setattr("sys.stdin", Terminal("y\n"))
+    assert "Skipped messages count as done" in tallymq("group", "reset", "shop", "clicks", "--to", "latest").err
+    done = server.asked["ResetGroup"][-1]
+    assert (done.dry_run, done.topic, list(done.planned_offsets)) == (False, "clicks", [3, 0])
+
+
+def test_the_plan_of_a_reset_counts_the_dead_letters_that_it_replays(tallymq, server):
+    queues = [{"queue": 0, "replayed": 100}, {"queue": 1}]
+    server.will("ResetGroup", admin.ResetGroupReply(reset={"topic": "clicks", "replayed": 100}, queues=queues))
+    places = (("clicks", 0), ("clicks", 1), ("views", 0))
+    group = admin.Group(queues=[{"topic": topic, "queue": queue, "dead_letters": 92} for topic, queue in places])
+    server.will("GetGroup", admin.GetGroupReply(group=group))
+    assert "Up to 92 dead letters" in tallymq("group", "reset", "shop", "clicks", "--to", "earliest", "--dry-run").err
+
+
+def test_resume_warns_of_a_pause_that_remains(tallymq, server):
+    group = admin.Group(name="shop", topic_options=[{"topic": "clicks", "options": {"paused": True}}])
+    server.will("UpdateGroup", admin.UpdateGroupReply(group=group))
+    assert "stays paused on clicks" in tallymq("group", "resume", "shop").err

@@ -106,6 +106,36 @@ async def test_a_resume_names_the_pause_that_remains(tab):
     assert await switch("resume") == "good:Deliveries to billing are resumed."
 
 
+async def test_a_reset_to_the_end_skips_only_what_its_plan_has_counted(tab):
+    await fill(tab, 3)
+    plan = await (await tab.form(url("group/reset", name="billing", topic="orders"))).submit(to="latest")
+    assert "It skips up to 3 unfinished messages" in plan.text
+    await send(tab.http, [{"key": "a", "body": "later"}] * 9)
+    await plan.submit()
+    assert tab.flash == "good:The group is reset: 0 replayed, up to 3 skipped."
+    assert [each["body"] for each in await tab.http.receive("max_messages=99&wait_ms=30000")] == ["later"] * 9
+
+
+async def test_the_plan_of_a_reset_names_the_dead_letters_and_its_queue_once(tab):
+    await fill(tab, 30)
+    await bury(tab.http, 30)
+    form = await tab.form(url("group/reset", name="billing", topic="orders"))
+    assert "Up to 30 dead letters will leave the list" in (await form.submit(to="earliest")).text
+    assert "dead letter" not in (await form.submit(to="latest")).text
+    assert "moves to offset 1 on queue 2." in (await form.submit(to="offset", offset="1", queue="2")).text
+
+
+async def test_the_filter_of_dead_letters_ignores_letter_case_in_the_list_and_in_its_actions(tab):
+    for reason in ("TimeoutError", "ValueError"):
+        await send(tab.http, [{"body": "x"}])
+        [each] = await tab.http.receive("wait_ms=30000")
+        await tab.http.ok("POST /v1/nack", json={"receipts": [each["receipt"]], "reason": reason, "dead_letter": True})
+    page = url("dead-letters", group="billing", topic="orders", reason="timeOUT")
+    assert re.findall(r"\w+Error", await tab.text(page)) == ["TimeoutError"]
+    await (await tab.form(await link(tab, page, "Delete matching"))).submit()
+    assert tab.flash == "good:Deleted 1 dead letter."
+
+
 async def test_nothing_is_promised_for_a_message_that_is_gone(tab):
     await fill(tab, 1)
     await postpone(tab, 1)

@@ -235,6 +235,7 @@ LIST_MAX = {
     "CreateMirrorRequest.servers": mirror_limits.SERVERS_MAX, "CreateMirrorRequest.topics": mirror_limits.TOPICS_MAX,
     **{f"{rpc}Request.groups": mirroring.GROUPS_MAX for rpc in ("CreateMirror", "GetMirrorSource", "BrowseForMirror")},
     "BrowseForMirrorRequest.checkpoints": validation.QUEUE_COUNT_MAX,
+    "ResetGroupRequest.planned_offsets": validation.QUEUE_COUNT_MAX,
     "ReleaseRequest.ranges": validation.RANGES_MAX, "PostponeRequest.ranges": validation.RANGES_MAX,
     "AddGrantsRequest.grants": access.GRANTS_MAX, "RemoveGrantsRequest.grants": access.GRANTS_MAX,
     "Participants.halves": validation.PARTICIPANTS_MAX, "Shipment.batches": batches.BATCHES_MAX,

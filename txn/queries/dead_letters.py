@@ -33,6 +33,8 @@ class Criteria(Struct, frozen=True):
     until_ms: int = 0
     redrive_id: int = 0
     excluded_reasons: tuple[str, ...] = ()
+    ignore_case: bool = False
+    """If it is set, `reason` must be casefolded."""
 
 
 def select(
@@ -87,7 +89,8 @@ def _states(view: View, group: str, queue: QueueInfo, start: int) -> Iterator[De
 
 def _matching(queue: QueueInfo, dead: DeadState, criteria: Criteria, start: int) -> Iterator[DeadLetterInfo]:
     entry, source = dead.entry, dead.entry.source
-    if criteria.reason not in dead.reason or 0 < criteria.until_ms < dead.time_ms:
+    reason = dead.reason.casefold() if criteria.ignore_case else dead.reason
+    if criteria.reason not in reason or 0 < criteria.until_ms < dead.time_ms:
         return
     if dead.reason.startswith(criteria.excluded_reasons):
         return

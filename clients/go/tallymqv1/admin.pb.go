@@ -3288,9 +3288,12 @@ type ResetGroupRequest struct {
 	// again too, and inboxes skip them. 0 = no bound. [Unix ms, 0 to 2^52]
 	UntilTimeMs int64 `protobuf:"varint,11,opt,name=until_time_ms,json=untilTimeMs,proto3" json:"until_time_ms,omitempty"`
 	// The same for the offsets below this one, on one queue; 0 = no bound. [offset, 0 to 2^64 - 1]
-	UntilOffset   uint64 `protobuf:"varint,12,opt,name=until_offset,json=untilOffset,proto3" json:"until_offset,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	UntilOffset uint64 `protobuf:"varint,12,opt,name=until_offset,json=untilOffset,proto3" json:"until_offset,omitempty"`
+	// For a reset to the end: each `target_offset` of a dry run, so that no message is skipped that has arrived since.
+	// [0 to 1,024 elements; offset, 0 to 2^64 - 1]
+	PlannedOffsets []uint64 `protobuf:"varint,13,rep,packed,name=planned_offsets,json=plannedOffsets,proto3" json:"planned_offsets,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ResetGroupRequest) Reset() {
@@ -3405,6 +3408,13 @@ func (x *ResetGroupRequest) GetUntilOffset() uint64 {
 		return x.UntilOffset
 	}
 	return 0
+}
+
+func (x *ResetGroupRequest) GetPlannedOffsets() []uint64 {
+	if x != nil {
+		return x.PlannedOffsets
+	}
+	return nil
 }
 
 // The plan. Unless it was a dry run, every shard has carried it out.
@@ -4560,7 +4570,9 @@ type BrowseDeadLettersRequest struct {
 	// The most dead letters for this call; 0 = 100. [messages, 0 to 1,000]
 	Limit uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Leave `overtaken` unknown, which saves reading the messages that follow the dead letters.
-	Unchecked     bool `protobuf:"varint,8,opt,name=unchecked,proto3" json:"unchecked,omitempty"`
+	Unchecked bool `protobuf:"varint,8,opt,name=unchecked,proto3" json:"unchecked,omitempty"`
+	// True: `reason` matches in any letter case.
+	IgnoreCase    bool `protobuf:"varint,9,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4651,6 +4663,13 @@ func (x *BrowseDeadLettersRequest) GetUnchecked() bool {
 	return false
 }
 
+func (x *BrowseDeadLettersRequest) GetIgnoreCase() bool {
+	if x != nil {
+		return x.IgnoreCase
+	}
+	return false
+}
+
 // Dead letters by queue and offset. A page may be short or empty although more follow.
 type BrowseDeadLettersReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4729,8 +4748,10 @@ type RedriveDeadLettersRequest struct {
 	DryRun bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// Also redrive those that a later message of their key has overtaken, or may have.
 	IncludeOvertaken bool `protobuf:"varint,9,opt,name=include_overtaken,json=includeOvertaken,proto3" json:"include_overtaken,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// True: `reason` matches in any letter case.
+	IgnoreCase    bool `protobuf:"varint,10,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RedriveDeadLettersRequest) Reset() {
@@ -4826,6 +4847,13 @@ func (x *RedriveDeadLettersRequest) GetIncludeOvertaken() bool {
 	return false
 }
 
+func (x *RedriveDeadLettersRequest) GetIgnoreCase() bool {
+	if x != nil {
+		return x.IgnoreCase
+	}
+	return false
+}
+
 // Like RedriveDeadLettersRequest, but a dead letter stays unless it is OVERTAKEN_NO, also without key order.
 type RedriveUnlessOvertakenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4844,7 +4872,9 @@ type RedriveUnlessOvertakenRequest struct {
 	// The most dead letters for this call; 0 = 100. [messages, 0 to 1,000]
 	Limit uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Only count them.
-	DryRun        bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// True: `reason` matches in any letter case.
+	IgnoreCase    bool `protobuf:"varint,9,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4931,6 +4961,13 @@ func (x *RedriveUnlessOvertakenRequest) GetLimit() uint32 {
 func (x *RedriveUnlessOvertakenRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
+	}
+	return false
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetIgnoreCase() bool {
+	if x != nil {
+		return x.IgnoreCase
 	}
 	return false
 }
@@ -6092,7 +6129,9 @@ type DiscardDeadLettersRequest struct {
 	// The most dead letters for this call; 0 = 100. [messages, 0 to 1,000]
 	Limit uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Only count them.
-	DryRun        bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// True: `reason` matches in any letter case.
+	IgnoreCase    bool `protobuf:"varint,9,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6179,6 +6218,13 @@ func (x *DiscardDeadLettersRequest) GetLimit() uint32 {
 func (x *DiscardDeadLettersRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
+	}
+	return false
+}
+
+func (x *DiscardDeadLettersRequest) GetIgnoreCase() bool {
+	if x != nil {
+		return x.IgnoreCase
 	}
 	return false
 }
@@ -20404,7 +20450,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\aoptions\x18\x05 \x01(\v2\x18.tallymq.v1.GroupOptionsR\aoptions\"b\n" +
 	"\x10UpdateGroupReply\x12'\n" +
 	"\x05group\x18\x01 \x01(\v2\x11.tallymq.v1.GroupR\x05group\x12%\n" +
-	"\x0emissing_shards\x18\x02 \x03(\rR\rmissingShards\"\xef\x02\n" +
+	"\x0emissing_shards\x18\x02 \x03(\rR\rmissingShards\"\x98\x03\n" +
 	"\x11ResetGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12#\n" +
@@ -20419,7 +20465,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"request_id\x18\n" +
 	" \x01(\tR\trequestId\x12\"\n" +
 	"\runtil_time_ms\x18\v \x01(\x03R\vuntilTimeMs\x12!\n" +
-	"\funtil_offset\x18\f \x01(\x04R\vuntilOffsetB\b\n" +
+	"\funtil_offset\x18\f \x01(\x04R\vuntilOffset\x12'\n" +
+	"\x0fplanned_offsets\x18\r \x03(\x04R\x0eplannedOffsetsB\b\n" +
 	"\x06_queue\"o\n" +
 	"\x0fResetGroupReply\x12,\n" +
 	"\x05reset\x18\x01 \x01(\v2\x16.tallymq.v1.GroupResetR\x05reset\x12.\n" +
@@ -20499,7 +20546,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\adeleted\x18\x01 \x01(\x04R\adeleted\x12\x12\n" +
 	"\x04left\x18\x02 \x01(\x04R\x04left\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x17\n" +
-	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\"\xeb\x01\n" +
+	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\"\x8c\x02\n" +
 	"\x18BrowseDeadLettersRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -20509,10 +20556,12 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\runtil_time_ms\x18\x05 \x01(\x03R\vuntilTimeMs\x12\x14\n" +
 	"\x05after\x18\x06 \x01(\fR\x05after\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x1c\n" +
-	"\tunchecked\x18\b \x01(\bR\tunchecked\"g\n" +
+	"\tunchecked\x18\b \x01(\bR\tunchecked\x12\x1f\n" +
+	"\vignore_case\x18\t \x01(\bR\n" +
+	"ignoreCase\"g\n" +
 	"\x16BrowseDeadLettersReply\x129\n" +
 	"\fdead_letters\x18\x01 \x03(\v2\x16.tallymq.v1.DeadLetterR\vdeadLetters\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\fR\x04next\"\x94\x02\n" +
+	"\x04next\x18\x02 \x01(\fR\x04next\"\xb5\x02\n" +
 	"\x19RedriveDeadLettersRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -20523,7 +20572,10 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05after\x18\x06 \x01(\fR\x05after\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x17\n" +
 	"\adry_run\x18\b \x01(\bR\x06dryRun\x12+\n" +
-	"\x11include_overtaken\x18\t \x01(\bR\x10includeOvertaken\"\xeb\x01\n" +
+	"\x11include_overtaken\x18\t \x01(\bR\x10includeOvertaken\x12\x1f\n" +
+	"\vignore_case\x18\n" +
+	" \x01(\bR\n" +
+	"ignoreCase\"\x8c\x02\n" +
 	"\x1dRedriveUnlessOvertakenRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -20533,7 +20585,9 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\runtil_time_ms\x18\x05 \x01(\x03R\vuntilTimeMs\x12\x14\n" +
 	"\x05after\x18\x06 \x01(\fR\x05after\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x17\n" +
-	"\adry_run\x18\b \x01(\bR\x06dryRun\"\xd5\x01\n" +
+	"\adry_run\x18\b \x01(\bR\x06dryRun\x12\x1f\n" +
+	"\vignore_case\x18\t \x01(\bR\n" +
+	"ignoreCase\"\xd5\x01\n" +
 	"\x10ScanGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x14\n" +
@@ -20642,7 +20696,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\aoffsets\x18\x05 \x03(\x04R\aoffsets\x12\x1b\n" +
 	"\tskip_held\x18\x06 \x01(\bR\bskipHeld\".\n" +
 	"\x16RedeliverMessagesReply\x12\x14\n" +
-	"\x05count\x18\x01 \x01(\rR\x05count\"\xe7\x01\n" +
+	"\x05count\x18\x01 \x01(\rR\x05count\"\x88\x02\n" +
 	"\x19DiscardDeadLettersRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -20652,7 +20706,9 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\runtil_time_ms\x18\x05 \x01(\x03R\vuntilTimeMs\x12\x14\n" +
 	"\x05after\x18\x06 \x01(\fR\x05after\x12\x14\n" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x17\n" +
-	"\adry_run\x18\b \x01(\bR\x06dryRun\"\xf5\x01\n" +
+	"\adry_run\x18\b \x01(\bR\x06dryRun\x12\x1f\n" +
+	"\vignore_case\x18\t \x01(\bR\n" +
+	"ignoreCase\"\xf5\x01\n" +
 	"\x12HandledDeadLetters\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x12\n" +

@@ -6,6 +6,7 @@ import math
 from functools import partial
 
 from tallymq._base.formats import counted
+from tallymq._shared.slips import slips_of
 from tallymq.admin import GroupOptions, GroupStatus
 from tallymq.admin.groups import FOREVER_MS
 from tallymq.cli.apply.files import GROUP_OPTIONS, GROUP_TOPIC_OPTIONS, Settings
@@ -17,7 +18,6 @@ from tallymq.cli.command import Run
 from tallymq.cli.group import settings_item
 from tallymq.cli.group_options import options_item
 from tallymq.cli.progress import tracking
-from tallymq.cli.slips import slips_of
 from tallymq.proto.rates import GroupRate
 
 _OVERRIDDEN = frozenset(("attempts_max", "lease_ms", "backoff_ms_min", "backoff_ms_max"))

@@ -10,6 +10,7 @@ from msgspec.structs import asdict
 from tallymq.proto.broker_logic.resets import (
     ResetRequest,
     ResetResult,
+    as_planned,
     begin_command,
     bounded,
     check_reset,
@@ -56,7 +57,7 @@ class ReplayAdmin:
         if not request.dry_run and (earlier := self._logged(group, request.request_id)):
             return ResetResult(await self._until_finished(group, earlier), [])
         topic = self._cluster.topic(request.topic)
-        plans = await self._plan(request, topic, request.target)
+        plans = as_planned(request, await self._plan(request, topic, request.target))
         if request.bound:
             require_support(self._cluster, metadata, GROUP_STARTS_VERSION)
             plans = bounded(plans, await self._plan(request, topic, request.bound))

@@ -45,7 +45,12 @@ class _Walk(NamedTuple):
 
 
 def _selection(visit: Visit) -> dict[str, Any]:
-    return visit.kept("group", "topic", "reason") | {"message_id": visit.parsed("id", parsing.identity, b"")}
+    message_id = visit.parsed("id", parsing.identity, b"")
+    return {
+        **visit.kept("group", "topic", "reason"),
+        "message_id": message_id,
+        "ignore_case": bool(visit.text("reason")),
+    }
 
 
 async def _list(visit: Visit) -> View | Done:

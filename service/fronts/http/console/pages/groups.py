@@ -9,10 +9,10 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from tallymq._base.formats import counted, show_rate
+from tallymq._base.formats import counted, show_rate, time_text
 from tallymq._shared.cluster.lag import lag_item, with_drain_text
 from tallymq._shared.cluster.survey import Survey
-from tallymq._shared.group_changes import other_pauses
+from tallymq._shared.group_changes import REAPPLIED_SENDS, other_pauses, reset_effects, trimmed_warning
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.lag import lag_messages
@@ -20,7 +20,6 @@ from tallymq.proto.lag import queue_lag
 from tallymq.proto.rates import GroupRate
 from tallymq.service.core.admin.groups.handlers import GroupAdmin, ListedGroup
 from tallymq.service.core.errors import Refused
-from tallymq.service.fronts.http.console.formats import utc_text
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.survey import survey
 from tallymq.service.fronts.http.console.visit import (
@@ -195,6 +194,10 @@ async def _limit(visit: Visit) -> Done:
     return _updated(visit, await _set_options(visit, pb.GroupOptions(**rate.fields())), message)
 
 
+def _offsets(text: str) -> list[int]:
+    return [parsing.count(each, 2**63 - 1) for each in text.split()]
+
+
 def _reset_request(visit: Visit, *, dry_run: bool) -> pb.ResetGroupRequest:
     to = visit.text("to")
     if to not in _POSITIONS:
@@ -208,37 +211,68 @@ def _reset_request(visit: Visit, *, dry_run: bool) -> pb.ResetGroupRequest:
         time_ms=visit.parsed("time", parsing.moment, 0) if to == "time" else 0,
         offset=visit.number("offset", most=2**63 - 1) if to == "offset" else 0,
         queue=visit.number("queue") if visit.text("queue") else None,
-        reapply=bool(visit.text("reapply")),
+        reapply=bool(visit.text("reapply")) and to != "latest",
+        planned_offsets=[] if dry_run else visit.parsed("ends", _offsets, []),
         request_id=visit.text("request_id"),
         operator="" if visit.principal.name else "console",
         dry_run=dry_run,
     )
 
 
+def _ask_position(visit: Visit) -> Prompt:
+    name, topic = visit.text("name"), visit.text("topic")
+    reapply_help = (
+        "Otherwise inboxes skip repeats. For one period only, run "
+        f"`tallymq group reset {name} {topic} --to TIME --until TIME --reapply`."
+    )
+    fields = (
+        Field("to", "Go on from", "earliest", choices={to: label for to, (_, label) in _POSITIONS.items()}),
+        Field("time", "Time", help="Only for a time: such as 2h ago, or 2031-05-06T07:08Z."),
+        Field("offset", "Offset", help="Only for an offset."),
+        Field("queue", "Queue", help="Empty for all queues."),
+        Field("reapply", "Apply the messages again", help=reapply_help, kind="checkbox"),
+    )
+    title, hidden = f"Reset {_subject(visit)}", visit.kept("name", "topic")
+    return Prompt(title, "Show the plan", _address(visit), fields=fields, hidden=hidden, is_preview=True)
+
+
+async def _dead_letters_replayed(visit: Visit, reply: pb.ResetGroupReply) -> int:
+    """Count the group's dead letters on the queues where it goes back."""
+    rewound = {each.queue for each in reply.queues if each.replayed}
+    queues = (await get_group(visit)).group.queues if rewound else ()
+    return sum(each.dead_letters for each in queues if each.topic == reply.reset.topic and each.queue in rewound)
+
+
 async def _ask_reset(visit: Visit) -> Prompt:
-    title, back = f"Reset {_subject(visit)}", _address(visit)
     if not visit.text("preview"):
-        fields = (
-            Field("to", "Go on from", "earliest", choices={name: label for name, (_, label) in _POSITIONS.items()}),
-            Field("time", "Time", help="Only for a time: such as 2h ago, or 2031-05-06T07:08Z."),
-            Field("offset", "Offset", help="Only for an offset."),
-            Field("queue", "Queue", help="Empty for all queues."),
-            Field("reapply", "Apply the messages again", help="Otherwise inboxes skip repeats.", kind="checkbox"),
-        )
-        return Prompt(title, "Show the plan", back, fields=fields, hidden=visit.kept("name", "topic"), is_preview=True)
+        return _ask_position(visit)
     request = _reset_request(visit, dry_run=True)
     reply = await visit.admin.reset_group(request, visit.principal)
-    inboxes = "apply them again" if request.reapply else "skip those that they have applied"
+    reset, dead_letters = reply.reset, await _dead_letters_replayed(visit, reply)
+    # The position of one queue names that queue itself.
+    queues = "" if request.HasField("queue") else f" on {counted(len(reply.queues), 'queue')}"
+    inboxes = f"apply them again. {REAPPLIED_SENDS}" if request.reapply else "skip those that they have applied."
     plan = [
-        f"The group moves to {reply.reset.to} on {counted(len(reply.queues), 'queue')}.",
-        f"It gets {counted(reply.reset.replayed, 'message')} again, and inboxes {inboxes}.",
-        f"It skips up to {counted(reply.reset.skipped, 'unfinished message')}.",
+        f"The group moves to {reset.to}{queues}.",
+        f"It gets {counted(reset.replayed, 'message')} again, and inboxes {inboxes}",
+        f"It skips up to {counted(reset.skipped, 'unfinished message')}, and none that arrives from now on.",
+        *reset_effects(reset.replayed, reset.skipped, dead_letters),
         "Messages in flight lose their leases.",
     ]
-    # A relative time is fixed now, so that the reset does what the plan says.
-    fixed = {"time": f"{utc_text(request.time_ms).replace(' ', 'T')}Z", "request_id": secrets.token_hex(16)}
-    hidden = visit.kept("name", "topic", "preview", "to", "offset", "queue", "reapply") | fixed
-    return Prompt(title, "Reset group", back, plan, hidden=hidden, is_destructive=True)
+    # A relative time and the end are fixed now, so that the reset does what the plan says.
+    ends = [str(each.target_offset) for each in reply.queues if request.to == pb.RESET_TO_LATEST]
+    fixed = {"time": time_text(request.time_ms) or "", "ends": " ".join(ends), "request_id": secrets.token_hex(16)}
+    is_trimmed = any(each.is_trimmed for each in reply.queues)
+    return Prompt(
+        f"Reset {_subject(visit)}",
+        "Reset group",
+        _address(visit),
+        plan,
+        hidden=visit.kept("name", "topic", "preview", "to", "offset", "queue", "reapply") | fixed,
+        is_destructive=True,
+        warnings=[trimmed_warning(request.group, request.topic, reset.to)] if is_trimmed else [],
+        basis=(len(reply.queues), bool(dead_letters), is_trimmed),
+    )
 
 
 async def _reset(visit: Visit) -> Done:
