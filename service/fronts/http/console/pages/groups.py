@@ -212,7 +212,7 @@ def _reset_request(visit: Visit, *, dry_run: bool) -> pb.ResetGroupRequest:
         offset=visit.number("offset", most=2**63 - 1) if to == "offset" else 0,
         queue=visit.number("queue") if visit.text("queue") else None,
         reapply=bool(visit.text("reapply")) and to != "latest",
-        planned_offsets=[] if dry_run else visit.parsed("ends", _offsets, []),
+        planned_offsets=[] if dry_run else visit.parsed("ends", _offsets, list[int]()),
         request_id=visit.text("request_id"),
         operator="" if visit.principal.name else "console",
         dry_run=dry_run,

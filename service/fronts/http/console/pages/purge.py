@@ -79,7 +79,7 @@ def _requests(visit: Visit) -> list[pb.PurgeTopicRequest]:
             after=parsing.place(place),
         )
 
-    requests = visit.parsed("places", lambda text: [request_of(each) for each in text.split()], [])
+    requests = visit.parsed("places", lambda text: [request_of(each) for each in text.split()], None)
     if not requests or not all(each.after for each in requests):
         raise invalid("Look at the plan first.")
     return requests

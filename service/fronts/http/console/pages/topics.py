@@ -152,7 +152,7 @@ def _queue_count(text: str) -> int:
 
 
 _RETENTION = DURATION._replace(parse=_retention)
-_CLASS = Kind(_class_of, {number: name for name, number in CLASSES.items()}.__getitem__)
+_CLASS = Kind(_class_of, lambda number: next(name for name, each in CLASSES.items() if each == number))
 _QUEUES = Kind(_queue_count, str)
 
 
