@@ -51,4 +51,4 @@ def test_an_overtaken_dead_letter_of_0_3_is_left_out_after_the_upgrade(tmp_path)
         with Tally(cluster.url, timeout_s=60) as tally:
             overtaken, _ = tally.admin.list_dead_letters("billing", "orders")
             count = tally.admin.redrive_dead_letters("billing", "orders")
-            assert (count, count.overtaken_ids) == (1, (overtaken.id,))
+            assert (count, count.overtaken_ids) == (1, (overtaken.message.id,))

@@ -115,7 +115,7 @@ class GroupQueueInfo(Struct, frozen=True):
     dead_letters: int
     behind: int
     is_unstarted: bool = False
-    """The group's first consumer has yet to choose where it starts. A node before 0.10.0 never says so."""
+    """The group's first consumer has yet to choose where it starts."""
 
 
 class QueuePlan(Struct, frozen=True):

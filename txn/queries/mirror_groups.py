@@ -116,7 +116,7 @@ def advance_command(
     if found is None or found[1].clearing_from:
         return None
     if site in by_origin:
-        # The source knows of no disorder among the messages that it copied before 0.5.0.
+        # Stored data: the source knows of no disorder among the messages that it copied before 0.5.0.
         clock = jumps.state_of(draft)
         by_origin = {**by_origin, site: _before_disorder(by_origin[site], Disorder(clock.lowest_ms, clock.highest_ms))}
     cursor_id, cursor = found

@@ -168,7 +168,7 @@ class MqttStore:
         return Topics(ids, id_next)
 
     async def check_client(self, principal: Principal) -> None:
-        """Raise Refused unless the caller may stay connected. Servers of the second release call it."""
+        """Raise Refused unless the caller may stay connected. Only the last release still has a call of this."""
 
     async def find_grants(self, principal: Principal) -> Grants:
         """Return the caller's grants on MQTT topics. Raises Refused unless it may stay connected."""
@@ -302,7 +302,7 @@ class MqttStore:
         self._reservations.end(topic, token)
 
     async def retain(self, principal: Principal, command: RetainMqttMessage) -> None:
-        """Replace or delete a retained message. Servers of the second release call this before they publish."""
+        """Replace or delete a retained message. Only the last release still has a call of this."""
         if command.message and self._cluster.charges is not None:
             self._cluster.charges.require_space(command.topic, principal.name)
         await self.confirm_retained(principal, command, 0)

@@ -12,6 +12,7 @@ from tallymq.raftlog.settings import HostSettings, Member, TlsFiles
 from tallymq.raftlog.transport.framing import HEADER, KIND_HELLO, Frame
 from tallymq.raftlog.transport.handshake import Identity
 from tallymq.raftlog.transport.links import Links
+from tallymq.txn.model.types import MACHINE_VERSION_MIN
 from tests.support.ports import free_ports
 
 
@@ -76,6 +77,7 @@ async def running(*nodes: Node) -> AsyncIterator[None]:
 
 def a_hello(**changes: object) -> bytes:
     hello = Hello(format_version=1, cluster="tests", node="n1", shard_count=4, software_version="1", to_node="n2")
+    hello.machine_version = MACHINE_VERSION_MIN
     for name, value in changes.items():
         setattr(hello, name, value)
     payload = hello.SerializeToString()

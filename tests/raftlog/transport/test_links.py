@@ -99,6 +99,7 @@ WRONG_HELLOS = {
     "wrong_cluster": a_hello(cluster="others"),
     "wrong_shard_count": a_hello(shard_count=5),
     "wrong_version": a_hello(format_version=2),
+    "too_old": a_hello(machine_version=18),
     "not_a_member": a_hello(node="n9"),
     "itself": a_hello(node="n2"),
     "for_another": a_hello(to_node="n0"),
