@@ -14,6 +14,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import Lag, groups_overdue
 from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.queries.unfinished import Overdue
 
 SHOWN_MAX = 100
 
@@ -47,7 +48,7 @@ class OverdueScan:
         """Note what is overdue for the groups that lag on a queue. Raises Refused."""
         cluster = self._cluster
         clock_ms = shard.clock_ms
-        found = await cluster.query(groups_overdue, shard, topic, queue, [*lags])
+        found: dict[str, Overdue] = await cluster.query(groups_overdue, shard, topic, queue, [*lags])
         for group, overdue in found.items():
             known = self._open.get((group, topic.name), OverdueGroup(0, group, topic.name))
             overdue_ms = max(known.overdue_ms, clock_ms - overdue.since_ms)
