@@ -69,7 +69,7 @@ def ids_decimals_and_times_stay_exact(rig: Rig) -> None:
             expect(f"the values, encoded {label}", meaning_of(values), meaning_of(VALUES))
 
 
-@scenario("payloads")
+@scenario("serialization-json-between-languages")
 def a_body_that_does_not_fit_is_retried_and_never_quoted(rig: Rig) -> None:
     broker = rig.broker
     broker.allow_attempts(2)

@@ -29,8 +29,8 @@ def calls_of(path: Path) -> list[ast.Call]:
 def logger_of(path: Path) -> str:
     """The name of the one logger that a module may use."""
     # `tallymq relay` and `sink` show the INFO lines of their own packages.
-    if path.parent.name in {"relay", "sink"}:
-        return f"tallymq.{path.parent.name}"
+    if path.parent.name in {"_relay", "_sink"}:
+        return f"tallymq.{path.parent.name.removeprefix('_')}"
     # An application can route the errors of dead letters to its tracker, or silence them, apart from the others.
     return "tallymq.dead_letters" if path.name == "dead_letter_log.py" else "tallymq"
 
