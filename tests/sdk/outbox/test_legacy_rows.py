@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 
 from tallymq import Tally
+from tallymq._outbox import legacy_rows
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import refusal_error
-from tallymq._outbox import legacy_rows
 from tests.support.nodes import Cluster
 from tests.support.sdk.banks import Bank, ask
 from tests.support.sdk.outbox import FOR_EVER_S, Seen, client, put
@@ -54,6 +54,8 @@ def test_a_false_already_decided_reply_loses_nothing(
     with Tally(cluster.url, group="bank") as dead:
         half = dead.prepare(topic, 1, key="a")
     name_as(path, [(half.id, 1)])
+    with closing(sqlite3.connect(str(path))) as connection, connection:
+        connection.execute("INSERT INTO tallymq_txn (txn_id, state, created_ms) VALUES (?, 1, 0)", [half.id])
 
     async def forgotten(*_: object) -> None:
         raise refusal_error("HANDLE_EXPIRED")
