@@ -270,7 +270,7 @@ class TopicSettings(_message.Message):
     def __init__(self, retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., order: _Optional[_Union[TopicOrder, str]] = ..., priority: bool = ..., dedup_window_ms: _Optional[int] = ..., topic_class: _Optional[_Union[TopicClass, str]] = ..., max_rate: _Optional[int] = ..., paused: bool = ...) -> None: ...
 
 class Topic(_message.Message):
-    __slots__ = ("name", "id", "queue_shards", "settings", "state", "queues", "size_bytes")
+    __slots__ = ("name", "id", "queue_shards", "settings", "state", "queues", "size_bytes", "has_default_retention")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     QUEUE_SHARDS_FIELD_NUMBER: _ClassVar[int]
@@ -278,6 +278,7 @@ class Topic(_message.Message):
     STATE_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    HAS_DEFAULT_RETENTION_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     queue_shards: _containers.RepeatedScalarFieldContainer[int]
@@ -285,7 +286,8 @@ class Topic(_message.Message):
     state: TopicState
     queues: _containers.RepeatedCompositeFieldContainer[Queue]
     size_bytes: int
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., queue_shards: _Optional[_Iterable[int]] = ..., settings: _Optional[_Union[TopicSettings, _Mapping]] = ..., state: _Optional[_Union[TopicState, str]] = ..., queues: _Optional[_Iterable[_Union[Queue, _Mapping]]] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    has_default_retention: bool
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., queue_shards: _Optional[_Iterable[int]] = ..., settings: _Optional[_Union[TopicSettings, _Mapping]] = ..., state: _Optional[_Union[TopicState, str]] = ..., queues: _Optional[_Iterable[_Union[Queue, _Mapping]]] = ..., size_bytes: _Optional[int] = ..., has_default_retention: bool = ...) -> None: ...
 
 class Queue(_message.Message):
     __slots__ = ("queue", "shard", "leader", "first_offset", "next_offset", "in_doubt", "delayed", "record_bytes", "held", "delayed_bytes")
@@ -1840,20 +1842,22 @@ class GetMirrorSourceRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., groups: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class MirrorSource(_message.Message):
-    __slots__ = ("site", "queue_count", "key_queues", "priority", "retention_ms", "retention_bytes")
+    __slots__ = ("site", "queue_count", "key_queues", "priority", "retention_ms", "retention_bytes", "is_retention_explicit")
     SITE_FIELD_NUMBER: _ClassVar[int]
     QUEUE_COUNT_FIELD_NUMBER: _ClassVar[int]
     KEY_QUEUES_FIELD_NUMBER: _ClassVar[int]
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
+    IS_RETENTION_EXPLICIT_FIELD_NUMBER: _ClassVar[int]
     site: str
     queue_count: int
     key_queues: int
     priority: bool
     retention_ms: int
     retention_bytes: int
-    def __init__(self, site: _Optional[str] = ..., queue_count: _Optional[int] = ..., key_queues: _Optional[int] = ..., priority: bool = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ...) -> None: ...
+    is_retention_explicit: bool
+    def __init__(self, site: _Optional[str] = ..., queue_count: _Optional[int] = ..., key_queues: _Optional[int] = ..., priority: bool = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., is_retention_explicit: bool = ...) -> None: ...
 
 class MirrorCheckpoint(_message.Message):
     __slots__ = ("queue", "offset", "visible_time_ms", "lost_from_time_ms", "lost_until_ms")
@@ -1898,16 +1902,18 @@ class MirrorOrigin(_message.Message):
     def __init__(self, site: _Optional[str] = ..., queue: _Optional[int] = ..., end_offset: _Optional[int] = ..., visible_time_ms: _Optional[int] = ...) -> None: ...
 
 class MirrorCopy(_message.Message):
-    __slots__ = ("origin", "instance", "sequence", "first_position")
+    __slots__ = ("origin", "instance", "sequence", "first_position", "is_plain")
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     FIRST_POSITION_FIELD_NUMBER: _ClassVar[int]
+    IS_PLAIN_FIELD_NUMBER: _ClassVar[int]
     origin: MirrorOrigin
     instance: int
     sequence: int
     first_position: int
-    def __init__(self, origin: _Optional[_Union[MirrorOrigin, _Mapping]] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., first_position: _Optional[int] = ...) -> None: ...
+    is_plain: bool
+    def __init__(self, origin: _Optional[_Union[MirrorOrigin, _Mapping]] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., first_position: _Optional[int] = ..., is_plain: bool = ...) -> None: ...
 
 class MirrorBatch(_message.Message):
     __slots__ = ("copy", "records", "crc32c")

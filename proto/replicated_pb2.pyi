@@ -450,16 +450,18 @@ class Origin(_message.Message):
     def __init__(self, site: _Optional[str] = ..., queue: _Optional[int] = ..., end_offset: _Optional[int] = ..., visible_time_ms: _Optional[int] = ...) -> None: ...
 
 class Copy(_message.Message):
-    __slots__ = ("origin", "instance", "sequence", "first_position")
+    __slots__ = ("origin", "instance", "sequence", "first_position", "is_plain")
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     FIRST_POSITION_FIELD_NUMBER: _ClassVar[int]
+    IS_PLAIN_FIELD_NUMBER: _ClassVar[int]
     origin: Origin
     instance: int
     sequence: int
     first_position: int
-    def __init__(self, origin: _Optional[_Union[Origin, _Mapping]] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., first_position: _Optional[int] = ...) -> None: ...
+    is_plain: bool
+    def __init__(self, origin: _Optional[_Union[Origin, _Mapping]] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., first_position: _Optional[int] = ..., is_plain: bool = ...) -> None: ...
 
 class Checkpoint(_message.Message):
     __slots__ = ("queue", "offset", "visible_time_ms", "lost_from_time_ms", "lost_until_ms")
@@ -926,18 +928,20 @@ class CreateTopic(_message.Message):
     def __init__(self, name: _Optional[str] = ..., queue_shards: _Optional[_Iterable[int]] = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., ordered_by_key: bool = ..., options: _Optional[_Union[TopicOptions, _Mapping]] = ...) -> None: ...
 
 class TopicOptions(_message.Message):
-    __slots__ = ("priority", "dedup_window_ms", "topic_class", "max_rate", "paused")
+    __slots__ = ("priority", "dedup_window_ms", "topic_class", "max_rate", "paused", "is_retention_explicit")
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     DEDUP_WINDOW_MS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_CLASS_FIELD_NUMBER: _ClassVar[int]
     MAX_RATE_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
+    IS_RETENTION_EXPLICIT_FIELD_NUMBER: _ClassVar[int]
     priority: bool
     dedup_window_ms: int
     topic_class: int
     max_rate: int
     paused: bool
-    def __init__(self, priority: bool = ..., dedup_window_ms: _Optional[int] = ..., topic_class: _Optional[int] = ..., max_rate: _Optional[int] = ..., paused: bool = ...) -> None: ...
+    is_retention_explicit: bool
+    def __init__(self, priority: bool = ..., dedup_window_ms: _Optional[int] = ..., topic_class: _Optional[int] = ..., max_rate: _Optional[int] = ..., paused: bool = ..., is_retention_explicit: bool = ...) -> None: ...
 
 class UpdateTopic(_message.Message):
     __slots__ = ("name", "topic_id", "changed", "queue_shards", "retention_ms", "retention_bytes", "options")

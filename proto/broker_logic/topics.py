@@ -81,6 +81,16 @@ def options_of(settings: pb.TopicSettings) -> TopicOptions:
     )
 
 
+def marked_if_explicit(options: TopicOptions, retention_ms: int) -> TopicOptions:
+    """Return the options of a new topic whose creator has asked for `retention_ms`, or with 0 for the default."""
+    return structs.replace(options, is_retention_explicit=retention_ms == RETENTION_MS_DEFAULT)
+
+
+def has_default_retention(info: TopicInfo | QueueInfo) -> bool:
+    """Return whether nobody has chosen how long a topic keeps its messages."""
+    return info.retention_ms == RETENTION_MS_DEFAULT and not info.options.is_retention_explicit
+
+
 def _check_limits(topic_class: int, max_rate: int) -> None:
     check_range(topic_class, 0, max(TopicClass).value, "topic_class")
     check_range(max_rate, 0, RATE_MAX, "max_rate")
@@ -92,8 +102,13 @@ def changes_of(request: pb.UpdateTopicRequest) -> TopicChanges:
     return TopicChanges(**{name: given[name] for name in TopicChanges.__struct_fields__ if name in given})
 
 
-def update_command(topic: TopicInfo, changes: TopicChanges, shards: Sequence[int]) -> UpdateTopic:
-    """Validate changes to a topic and return their command. New queues go on `shards`. Raises Refused."""
+def update_command(
+    topic: TopicInfo, changes: TopicChanges, shards: Sequence[int], *, marks_retention: bool = True
+) -> UpdateTopic:
+    """Validate changes to a topic and return their command. New queues go on `shards`. Raises Refused.
+
+    Unless it `marks_retention`, a retention as long as the default is not stored as explicit.
+    """
     if changes.retention_ms is not None:
         check_range(changes.retention_ms, 1, RETENTION_MS_MAX, "retention_ms")
     check_range(changes.retention_bytes or 0, 0, 1 << 62, "retention_bytes")
@@ -103,6 +118,8 @@ def update_command(topic: TopicInfo, changes: TopicChanges, shards: Sequence[int
     given = {name: value for name, value in structs.asdict(changes).items() if value is not None}
     if changes.queue_count is not None:
         given["queue_shards"] = grown_shards(topic, given.pop("queue_count"), shards)
+    if marks_retention and changes.retention_ms == RETENTION_MS_DEFAULT:
+        given["is_retention_explicit"] = True
     changed = tuple(given)
     options = TopicOptions(**{name: given.pop(name) for name in TopicOptions.__struct_fields__ if name in given})
     return UpdateTopic(topic.name, topic.topic_id, changed, options=options, **given)
@@ -181,6 +198,7 @@ def topic_message(info: TopicInfo, queues: Iterable[QueueStatus] = (), size_byte
         state=pb.TOPIC_STATE_DELETING if info.deleting else pb.TOPIC_STATE_READY,
         queues=map(_queue, queues),
         size_bytes=size_bytes,
+        has_default_retention=has_default_retention(info),
     )
 
 

@@ -39,6 +39,8 @@ class Topic:
         id: Its number, which changes if the topic is created again.
         queue_shards: The shard of each queue.
         size_bytes: The size of its visible and delayed messages; None if it was not measured.
+        has_default_retention: Whether nobody has set `retention`. Without a group or `retention_bytes`, the topic then
+            keeps a transaction's message until somebody has read it.
 
     Example:
         for topic in tally.admin.list_topics():
@@ -59,6 +61,7 @@ class Topic:
     id: int = field(default=0, compare=False)
     queue_shards: tuple[int, ...] = field(default=(), compare=False)
     size_bytes: int | None = field(default=None, compare=False)
+    has_default_retention: bool = field(default=False, compare=False)
 
 
 @result
@@ -429,6 +432,7 @@ def topic_of(topic: pb.Topic) -> Topic:
         id=topic.id,
         queue_shards=tuple(topic.queue_shards),
         size_bytes=topic.size_bytes if topic.HasField("size_bytes") else None,
+        has_default_retention=topic.has_default_retention,
     )
 
 

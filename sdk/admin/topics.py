@@ -49,7 +49,8 @@ class TopicOperations(Caller):
                 With `priority`, the number per priority (default 1).
             order: "key" delivers the messages of each key in order.
             priority: Deliver messages with a higher `priority=` first. It cannot be combined with `order`.
-            retention: How long messages are kept at least. By default 7 days.
+            retention: How long messages are kept at least. The default is 7 days, and on a topic without groups
+                also keeps a transaction's message until somebody has read it.
             retention_bytes: The most data to keep per queue. By default there is no limit.
             dedup_window: How long a `request_id` is remembered, 1 minute to 7 days. By default an hour.
             topic_class: An overloaded node sheds "bulk" topics first, and "normal" ones to protect "critical" ones.

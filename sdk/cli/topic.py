@@ -110,7 +110,12 @@ topic.add_command(purge)
     type=click.IntRange(1, 1024),
     help="Number of queues.  [default: 4, or the setting `default_queues`; with --priority, 1 per priority]",
 )
-@click.option("--retention", type=duration, metavar="DURATION", help="Keep messages at least this long.  [default: 7d]")
+@click.option(
+    "--retention",
+    type=duration,
+    metavar="DURATION",
+    help="Keep messages at least this long.  [default: 7d, and a transaction's message until somebody has read it]",
+)
 @click.option(
     "--retention-bytes", type=size, metavar="SIZE", help="Keep at most this much per queue.  [default: no limit]"
 )
@@ -195,7 +200,17 @@ def create(
     warn_of_slips(run.printer, f"Topic {name}", asked)
     if differences := _differences(made, asked):
         run.printer.say(f"Topic {name} already exists and was not changed: {differences}.")
+    _say_if_default(run, made, retention)
     run.printer.one(topic_item(made), _columns(made))
+
+
+def _say_if_default(run: Run, found: Topic, asked_ms: int | None) -> None:
+    """Tell a user who has asked for 7 days that the topic still has the default, which is as long."""
+    if found.has_default_retention and length(asked_ms) == found.retention:
+        run.printer.say(
+            f"Topic {found.name} still has the default retention, which keeps unread messages of transactions. "
+            f"Finish any upgrade, and then run `tallymq topic update {found.name} --retention 7d`."
+        )
 
 
 def _check_retention(retention_ms: int | None, retention_bytes: int | None) -> None:
@@ -273,6 +288,8 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
         for key, (option, show_value) in _OPTIONS.items()
         if before[key] != after[key]
     ]
+    if old.retention == new.retention and old.has_default_retention != new.has_default_retention:
+        changes.append(f"--retention from the default to {show_duration(after['retention_ms'])}")
     warn_of_slips(run.printer, f"Topic {name}", fields)
     change = TopicChange(_shape(old), _shape(new))
     for warning in change.warnings():
@@ -286,6 +303,7 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
             question = " ".join([f"Change {', '.join(changes)}?", *final_steps])
             confirm_unchanged(question, lambda: run.reader.update_topic(name, dry_run=True) == old, yes=yes)
         new = run.writer.update_topic(name, **given)
+    _say_if_default(run, new, fields["retention_ms"])
     run.printer.one(topic_item(new), (*_columns(new), *LIMIT_COLUMNS))
 
 
@@ -342,6 +360,8 @@ def show(run: Run, name: str) -> None:
         )
         return
     run.printer.lines(item, (*_columns(found), *LIMIT_COLUMNS))
+    if found.has_default_retention and not found.retention_bytes:
+        run.printer.heading("Without a group, this default retention keeps a transaction's message until it is read.")
     run.printer.heading("")
     run.printer.table(queues, columns)
     if holders:

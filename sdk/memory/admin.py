@@ -58,6 +58,7 @@ from tallymq.proto.broker_logic.topics import (
     ensure_command,
     holder_message,
     holders_of,
+    marked_if_explicit,
     options_of,
     size_of,
     topic_message,
@@ -127,8 +128,9 @@ class Admin:
                 queue_count = queue_count or len(existing.queue_shards) // set_size(existing.options)
             else:
                 self._topic(request.beside)
-        shards = initial_shards(queue_count, ordered, options_of(given), [self._state.shard.number])
-        self._state.require(commands.CreateTopic(name, shards, *kept, ordered, options_of(given)))
+        options = marked_if_explicit(options_of(given), given.retention_ms)
+        shards = initial_shards(queue_count, ordered, options, [self._state.shard.number])
+        self._state.require(commands.CreateTopic(name, shards, *kept, ordered, options))
         topic = self._topic(name)
         self._ensure_queues(topic)
         return pb.CreateTopicReply(topic=topic_message(topic), is_beside=bool(self._state.queue_count(request.beside)))

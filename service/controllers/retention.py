@@ -15,7 +15,7 @@ from typing import TypeVar
 
 import structlog
 
-from tallymq.proto.broker_logic.topics import RETENTION_MS_DEFAULT
+from tallymq.proto.broker_logic.topics import has_default_retention
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
@@ -144,7 +144,7 @@ class ShardRetention:
 
     def _spare_unread(self, info: QueueInfo, first_offset: int, until: int) -> int:
         """Return how far a queue may be trimmed, if its retention alone would trim it up to `until`."""
-        if info.retention_ms != RETENTION_MS_DEFAULT or info.retention_bytes:
+        if not has_default_retention(info) or info.retention_bytes:
             return until
         marks = self._cluster.read_marks
         queue = QueueId(info.topic, info.topic_id, info.queue)

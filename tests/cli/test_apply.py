@@ -103,6 +103,16 @@ def test_the_guides_files_are_applied_in_order_and_a_repeat_changes_nothing(site
     site.expect_no_audit_record(*texts)
 
 
+def test_a_retention_of_seven_days_replaces_the_default(site):
+    text = '[topics.$]\nretention = "7d"'
+    site.expect_applied("[topics.$]")
+    assert "this default retention keeps" in site.run("topic", "show", site.name).out
+    assert "still has the default retention" in site.run("topic", "create", site.name, "--retention", "7d").err
+    assert "from the default to 7d" in site.run("topic", "update", site.name, "--retention", "7d", "--dry-run").err
+    assert "retention: the default -> 7d" in site.expect_applied(text).out
+    assert site.run("topic", "show", site.name, "-o", "json").data["has_default_retention"] is False
+
+
 def test_the_guide_lists_every_key():
     tables = (files.TENANT_OPTIONS, files.TOPIC_OPTIONS, files.GROUP_OPTIONS, files.GROUP_TOPIC_OPTIONS)
     assert [key for options in (*tables, files.USER_OPTIONS) for key in options if f"`{key}`" not in GUIDE] == []

@@ -16,6 +16,7 @@ TOPIC_JSON = {
     "order": "none",
     "priority": False,
     "retention_ms": 86_400_000,
+    "has_default_retention": False,
     "retention_bytes": 10 * 2**20,
     "retention_bytes_str": "10485760",
     "dedup_window_ms": None,

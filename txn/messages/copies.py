@@ -41,7 +41,9 @@ def store(draft: Draft, command: StoreCopies, batch_first: int) -> Done | Reject
         draft.put(keys.queue_key(command.topic, command.queue), replace(state, mirrored=True))
     for number, (batch, copy) in enumerate(zip(command.batches, command.copies, strict=True), batch_first):
         reference = Reference(draft.index, number, batch.start, batch.length, batch.crc32c, batch.count)
-        source = Source(reference, copy.instance, copy.sequence, copy.first_position, origin=copy.origin)
+        source = Source(
+            reference, copy.instance, copy.sequence, copy.first_position, origin=copy.origin, is_plain=copy.is_plain
+        )
         queue.append(draft, batch.topic, batch.queue, source, bits.full(batch.count), hold_queue.pack(batch.key_hashes))
     position = replace(
         _with_times_of(old, command.copies),

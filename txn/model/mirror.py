@@ -45,6 +45,8 @@ class Copy(Struct, frozen=True):
     instance: int
     sequence: int
     first_position: int
+    is_plain: bool = False
+    """As in `Source`. A site of an earlier release does not tell, so its copies count as those of transactions."""
 
 
 class Checkpoint(Struct, frozen=True):

@@ -36,7 +36,8 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   stays in its tenant's usage when the time steps back.
 - 19: a group can leave a topic.
 - 20: a group stores who set its filter, and a deleted group leaves the mirrors that follow it. A group can start
-  where another stands, and a replay epoch can end before the queue does. A topic stores when it was created.
+  where another stands, and a replay epoch can end before the queue does. A topic stores when it was created and
+  whether its retention is explicit, and a mirror's copy whether it was published outside a transaction.
 """
 MACHINE_VERSION_MIN = 19
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -57,6 +58,7 @@ DEPARTURES_VERSION = 19
 FILTER_SETTERS_VERSION = 20
 GROUP_STARTS_VERSION = 20
 CREATION_TIMES_VERSION = 20
+UNREAD_VERSION = 20
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -115,6 +117,8 @@ class TopicOptions(Struct, frozen=True, repr_omit_defaults=True):
     """Messages per second that the leaders accept together; 0 for no limit."""
     paused: bool = False
     """Whether new messages are rejected. Decisions are still accepted."""
+    is_retention_explicit: bool = False
+    """Whether somebody has asked for a retention as long as the default. Any other retention shows in its length."""
 
 
 NO_OPTIONS = TopicOptions()

@@ -15,8 +15,8 @@ from msgspec.structs import FieldInfo, fields
 
 from tallymq.txn.model import commands as c
 from tallymq.txn.model.access import AccessKey
-from tallymq.txn.model.mirror import Mirror
-from tallymq.txn.model.types import Batch, GroupOptions, QueueTarget, Quotas, Reset, Struct
+from tallymq.txn.model.mirror import Copy, Mirror
+from tallymq.txn.model.types import Batch, GroupOptions, QueueTarget, Quotas, Reset, Struct, TopicOptions
 
 Condition = Callable[[Any], object]
 
@@ -173,6 +173,8 @@ TABLE = (
     Since(20, GroupOptions, "filter_setter"),
     Since(20, GroupOptions, "inherited_filter_ms"),
     Since(20, c.DeleteGroup, "leaves_mirrors"),
+    Since(20, Copy, "is_plain"),
+    Since(20, TopicOptions, "is_retention_explicit"),
     Since(20, c.CopyPosition),
     Since(20, Reset, "like"),
     Since(20, Reset, "until"),

@@ -37,7 +37,7 @@ def first_unread(view: View, queue: QueueInfo, start: int, until: int, read: ran
     """Return the offset of the first committed message from `start` to `until` that nobody has read, or else `until`.
 
     `read` are the offsets that readers without a group have had. A queue with groups has no such message, because the
-    groups hold what they have not finished. A mirror's copy counts as committed: it does not say how it was published.
+    groups hold what they have not finished.
     """
     draft = reading(view)
     queue_id = keys.queue_id_of(queue.topic_id, queue.queue)

@@ -1145,8 +1145,8 @@ func (AuthMode) EnumDescriptor() ([]byte, []int) {
 // A topic's settings.
 type TopicSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long a message is kept after it becomes visible; 0 = 7 days. Messages are kept at least this long.
-	// [ms, 0 to 3,153,600,000,000]
+	// How long a message is kept after it becomes visible, at least; 0 = the default of 7 days, which also keeps what
+	// Topic.has_default_retention says. [ms, 0 to 3,153,600,000,000]
 	RetentionMs uint64 `protobuf:"varint,1,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`
 	// The most data to keep per queue; 0 = no limit. [bytes, 0 to 4,611,686,018,427,387,904]
 	RetentionBytes uint64 `protobuf:"varint,2,opt,name=retention_bytes,json=retentionBytes,proto3" json:"retention_bytes,omitempty"`
@@ -1270,9 +1270,12 @@ type Topic struct {
 	Queues []*Queue `protobuf:"bytes,6,rep,name=queues,proto3" json:"queues,omitempty"`
 	// Size of its visible and delayed records, in ListTopicsReply with with_sizes only. Absent if one of its shards did
 	// not answer. [bytes, 0 to 2^63 - 1]
-	SizeBytes     *uint64 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SizeBytes *uint64 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
+	// Whether nobody has set settings.retention_ms. Without a group or a size limit, the topic then keeps a transaction's
+	// message until somebody has read it.
+	HasDefaultRetention bool `protobuf:"varint,8,opt,name=has_default_retention,json=hasDefaultRetention,proto3" json:"has_default_retention,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Topic) Reset() {
@@ -1352,6 +1355,13 @@ func (x *Topic) GetSizeBytes() uint64 {
 		return *x.SizeBytes
 	}
 	return 0
+}
+
+func (x *Topic) GetHasDefaultRetention() bool {
+	if x != nil {
+		return x.HasDefaultRetention
+	}
+	return false
 }
 
 // A queue.
@@ -10652,8 +10662,10 @@ type MirrorSource struct {
 	RetentionMs uint64 `protobuf:"varint,5,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`
 	// As in TopicSettings. [bytes, 0 to 2^63 - 1]
 	RetentionBytes uint64 `protobuf:"varint,6,opt,name=retention_bytes,json=retentionBytes,proto3" json:"retention_bytes,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Whether a retention of 7 days was asked for. Otherwise that time is the default.
+	IsRetentionExplicit bool `protobuf:"varint,7,opt,name=is_retention_explicit,json=isRetentionExplicit,proto3" json:"is_retention_explicit,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *MirrorSource) Reset() {
@@ -10726,6 +10738,13 @@ func (x *MirrorSource) GetRetentionBytes() uint64 {
 		return x.RetentionBytes
 	}
 	return 0
+}
+
+func (x *MirrorSource) GetIsRetentionExplicit() bool {
+	if x != nil {
+		return x.IsRetentionExplicit
+	}
+	return false
 }
 
 // How far a queue has been read.
@@ -10985,6 +11004,8 @@ type MirrorCopy struct {
 	Sequence uint32 `protobuf:"varint,3,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// As in Delivery. [position, 0 to 16,383]
 	FirstPosition uint32 `protobuf:"varint,4,opt,name=first_position,json=firstPosition,proto3" json:"first_position,omitempty"`
+	// Whether the batch is known to have been published outside a transaction.
+	IsPlain       bool `protobuf:"varint,5,opt,name=is_plain,json=isPlain,proto3" json:"is_plain,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11045,6 +11066,13 @@ func (x *MirrorCopy) GetFirstPosition() uint32 {
 		return x.FirstPosition
 	}
 	return 0
+}
+
+func (x *MirrorCopy) GetIsPlain() bool {
+	if x != nil {
+		return x.IsPlain
+	}
+	return false
 }
 
 // Messages with consecutive ids.
@@ -20281,7 +20309,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\vtopic_class\x18\x06 \x01(\x0e2\x16.tallymq.v1.TopicClassR\n" +
 	"topicClass\x12\x19\n" +
 	"\bmax_rate\x18\a \x01(\rR\amaxRate\x12\x16\n" +
-	"\x06paused\x18\b \x01(\bR\x06paused\"\x91\x02\n" +
+	"\x06paused\x18\b \x01(\bR\x06paused\"\xc5\x02\n" +
 	"\x05Topic\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12!\n" +
@@ -20290,7 +20318,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05state\x18\x05 \x01(\x0e2\x16.tallymq.v1.TopicStateR\x05state\x12)\n" +
 	"\x06queues\x18\x06 \x03(\v2\x11.tallymq.v1.QueueR\x06queues\x12\"\n" +
 	"\n" +
-	"size_bytes\x18\a \x01(\x04H\x00R\tsizeBytes\x88\x01\x01B\r\n" +
+	"size_bytes\x18\a \x01(\x04H\x00R\tsizeBytes\x88\x01\x01\x122\n" +
+	"\x15has_default_retention\x18\b \x01(\bR\x13hasDefaultRetentionB\r\n" +
 	"\v_size_bytes\"\xa0\x02\n" +
 	"\x05Queue\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\rR\x05queue\x12\x14\n" +
@@ -21054,7 +21083,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x11DeleteMirrorReply\"F\n" +
 	"\x16GetMirrorSourceRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x16\n" +
-	"\x06groups\x18\x02 \x03(\tR\x06groups\"\xca\x01\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups\"\xfe\x01\n" +
 	"\fMirrorSource\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x1f\n" +
 	"\vqueue_count\x18\x02 \x01(\rR\n" +
@@ -21063,7 +21092,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"key_queues\x18\x03 \x01(\rR\tkeyQueues\x12\x1a\n" +
 	"\bpriority\x18\x04 \x01(\bR\bpriority\x12!\n" +
 	"\fretention_ms\x18\x05 \x01(\x04R\vretentionMs\x12'\n" +
-	"\x0fretention_bytes\x18\x06 \x01(\x04R\x0eretentionBytes\"\xb7\x01\n" +
+	"\x0fretention_bytes\x18\x06 \x01(\x04R\x0eretentionBytes\x122\n" +
+	"\x15is_retention_explicit\x18\a \x01(\bR\x13isRetentionExplicit\"\xb7\x01\n" +
 	"\x10MirrorCheckpoint\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\rR\x05queue\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12&\n" +
@@ -21082,13 +21112,14 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12\x1d\n" +
 	"\n" +
 	"end_offset\x18\x03 \x01(\x04R\tendOffset\x12&\n" +
-	"\x0fvisible_time_ms\x18\x04 \x01(\x03R\rvisibleTimeMs\"\x9d\x01\n" +
+	"\x0fvisible_time_ms\x18\x04 \x01(\x03R\rvisibleTimeMs\"\xb8\x01\n" +
 	"\n" +
 	"MirrorCopy\x120\n" +
 	"\x06origin\x18\x01 \x01(\v2\x18.tallymq.v1.MirrorOriginR\x06origin\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\x06R\binstance\x12\x1a\n" +
 	"\bsequence\x18\x03 \x01(\rR\bsequence\x12%\n" +
-	"\x0efirst_position\x18\x04 \x01(\rR\rfirstPosition\"k\n" +
+	"\x0efirst_position\x18\x04 \x01(\rR\rfirstPosition\x12\x19\n" +
+	"\bis_plain\x18\x05 \x01(\bR\aisPlain\"k\n" +
 	"\vMirrorBatch\x12*\n" +
 	"\x04copy\x18\x01 \x01(\v2\x16.tallymq.v1.MirrorCopyR\x04copy\x12\x18\n" +
 	"\arecords\x18\x02 \x01(\fR\arecords\x12\x16\n" +

@@ -458,8 +458,8 @@ def _unprotected_groups(cluster_view: Survey) -> Iterator[Finding]:
 def _unreceived_topics(cluster_view: Survey) -> Iterator[Finding]:
     if topics := sorted({topic for answer in cluster_view.responding for topic in answer.report.unreceived_topics}):
         names = ", ".join(topics[:NAMED_MAX]) + (" and more" if len(topics) > NAMED_MAX else "")
-        message = f"These topics have no group, and keep committed or mirrored messages for a receiver: {names}."
-        command = f"tallymq topic update {topics[0]} --retention 8d"
+        message = f"These topics have no group, and keep committed messages for a receiver: {names}."
+        command = f"tallymq topic update {topics[0]} --retention 7d"
         action = f"Start the receiver. If none will come to this cluster, or it wants only some, run `{command}`."
         yield Finding("groups", NOTICE, topics[0], message, action)
 

@@ -11,11 +11,11 @@ from tallymq._shared.slips import slips_of
 from tallymq.admin import Topic
 from tallymq.cli.apply.files import TOPIC_OPTIONS, Settings
 from tallymq.cli.apply.leftovers import leftovers_of_topic
-from tallymq.cli.apply.plan import Phase, Plan, Step, changes_of, differing
+from tallymq.cli.apply.plan import Change, Phase, Plan, Step, changes_of, differing
 from tallymq.cli.command import Run
 from tallymq.cli.printer import item_of, renamed
 from tallymq.cli.progress import tracking
-from tallymq.cli.values import length
+from tallymq.cli.values import length, show_duration
 from tallymq.exceptions import TallyError
 
 _DELETES = "deletes messages"
@@ -70,6 +70,15 @@ def _plan_creation(run: Run, plan: Plan, name: str, wanted: Settings) -> None:
     plan.steps.append(Step(Phase.TOPICS, "create", "topic", name, changes_of(TOPIC_OPTIONS, wanted, None), create))
 
 
+def _becomes_explicit(run: Run, plan: Plan, topic: Topic) -> bool:
+    """Return whether it changes a topic to state the retention that it has. During an upgrade it does not."""
+    if topic.has_default_retention and not topic.deleting:
+        with plan.trying(f"topic {topic.name}"):
+            updated = run.reader.update_topic(topic.name, retention=topic.retention, dry_run=True)
+            return not updated.has_default_retention
+    return False
+
+
 def _plan_update(run: Run, plan: Plan, topic: Topic, wanted: Settings) -> None:
     current = renamed(item_of(topic), queue_count="queues", retention_ms="retention", dedup_window_ms="dedup_window")
     current["order"] = topic.order or "none"
@@ -78,6 +87,9 @@ def _plan_update(run: Run, plan: Plan, topic: Topic, wanted: Settings) -> None:
     changed = differing({name: value for name, value in wanted.items() if name not in _ONLY_AT_CREATION}, current)
     if changed.get("queues", math.inf) < topic.queue_count:
         del changed["queues"]
+    states_default = "retention" in wanted and "retention" not in changed and _becomes_explicit(run, plan, topic)
+    if states_default:
+        changed["retention"] = wanted["retention"]
     if topic.deleting:
         plan.refusals.append(f"topic {topic.name} is being deleted. Apply the file again when it is gone.")
     elif fixed := changes_of(TOPIC_OPTIONS, {name: changed[name] for name in _FIXED if name in changed}, current):
@@ -92,5 +104,8 @@ def _plan_update(run: Run, plan: Plan, topic: Topic, wanted: Settings) -> None:
             if (changed.get(name) or math.inf) < (current[name] or math.inf)
         }
         changes = changes_of(TOPIC_OPTIONS, changed, current, risks)
+        if states_default:
+            explicit = Change("retention", "the default", show_duration(wanted["retention"]))
+            changes = [explicit if each.setting == explicit.setting else each for each in changes]
         update = partial(run.writer.update_topic, topic.name, **_arguments(changed))
         plan.steps.append(Step(Phase.TOPICS, "update", "topic", topic.name, changes, update))

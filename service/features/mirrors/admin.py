@@ -112,7 +112,7 @@ class MirrorAdmin:
             principal,
             name,
             source.stream_count // set_size(options),
-            retention_ms=source.retention_ms,
+            retention_ms=source.chosen_retention_ms,
             retention_bytes=source.retention_bytes,
             ordered_by_key=bool(source.key_queues),
             options=options,

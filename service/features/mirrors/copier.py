@@ -15,6 +15,7 @@ from time import monotonic
 
 import structlog
 from google.protobuf.message import DecodeError
+from msgspec.structs import replace
 
 from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic.batches import check_batch, describe_batch, hashes_of_keys
@@ -28,7 +29,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.positions import join_shard
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.overload.admission import Admission
-from tallymq.service.core.upgrade import is_supported
+from tallymq.service.core.upgrade import enable_version, is_supported
 from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, CopyFilter, GroupFilter, Link, Page, Progress, Read
 from tallymq.service.features.mirrors.source import find_stream
 from tallymq.txn.messages.copies import position_of
@@ -38,7 +39,7 @@ from tallymq.txn.model.commands import StoreCopies
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Finished, Mirror, MirrorPosition
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION, Batch
+from tallymq.txn.model.types import FILTER_SETTERS_VERSION, UNREAD_VERSION, Batch
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.departures import left_topic_ms
 from tallymq.txn.queries.mirror_groups import ALL_MS, advance_command, has_finished_after, is_member
@@ -148,6 +149,8 @@ class Copier:
             raise Refused(Error.MIRROR_SOURCE_FAILED, "a batch was damaged in transit")
         stream = topic.name, topic.topic_id, self._queue, self._mirror.source
         copies = tuple(each.copy for each in page.batches)
+        if not await enable_version(self._cluster, self._shard, UNREAD_VERSION):
+            copies = tuple(replace(each, is_plain=False) for each in copies)
         command = StoreCopies(*stream, version, page.checkpoints, page.missed, batches, copies)
         future = self._cluster.propose(self._shard, command, [each.records for each in encoded])
         if is_tracked:

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.layout import first_count
+from tallymq.proto.broker_logic.topics import RETENTION_MS_DEFAULT
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.txn.model.answers import TopicInfo
@@ -28,12 +29,18 @@ class SourceTopic(Struct, frozen=True):
     priority: bool
     retention_ms: int
     retention_bytes: int
+    is_retention_explicit: bool = False
 
     @classmethod
     def of(cls, site: str, topic: TopicInfo) -> SourceTopic:
         """Describe a topic of this cluster."""
         layout = len(topic.queue_shards), first_count(topic) if topic.ordered_by_key else 0, topic.options.priority
-        return cls(site, *layout, topic.retention_ms, topic.retention_bytes)
+        return cls(site, *layout, topic.retention_ms, topic.retention_bytes, topic.options.is_retention_explicit)
+
+    @property
+    def chosen_retention_ms(self) -> int:
+        """Its retention, or 0 if that is the default."""
+        return self.retention_ms if self.is_retention_explicit or self.retention_ms != RETENTION_MS_DEFAULT else 0
 
     @property
     def stream_count(self) -> int:

@@ -134,7 +134,7 @@ class MirrorSource:
             if found and min(bytes_left, records_left, SCAN_BYTES_MAX - stored.bytes_read) < 0:
                 return found, passed
             origin = Origin(self._cluster.name, span.queue, span.end_offset, span.visible_ms)
-            copy = Copy(origin, source.instance, source.sequence, source.first_position + span.record)
+            copy = Copy(origin, source.instance, source.sequence, source.first_position + span.record, source.is_plain)
             found.append(CopiedBatch(copy, records, crc32c))
         return found, len(spans)
 

@@ -9,6 +9,14 @@ from tallymq.admin import groups, topics
 from tests.support.waiting import until, wait_for
 
 
+def test_seven_days_are_the_default_retention_only_if_nobody_has_set_them(url, unique_name):
+    with Tally(url) as tally:
+        assert not tally.admin.create_topic(f"{unique_name}-set", retention="7d").has_default_retention
+        assert tally.admin.create_topic(unique_name).has_default_retention
+        assert tally.admin.update_topic(unique_name, max_rate=5).has_default_retention
+        assert not tally.admin.update_topic(unique_name, retention="7d").has_default_retention
+
+
 def test_a_topic_is_created_once_described_and_deleted(url, unique_name):
     with Tally(url) as tally:
         topic = tally.admin.create_topic(unique_name, queues=2, order="key", retention="30d", retention_bytes=1 << 30)

@@ -7,6 +7,7 @@ from tallymq._shared.cluster.health import examine
 from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.service.core import read_marks
 from tallymq.service.core.read_marks import PAUSE_MS_MAX, STEADY_MS, QueueId, ReadMarks
+from tallymq.txn.model.types import MACHINE_VERSION_MIN
 from tallymq.txn.queries import lookup
 from tests.support.cli.answers import NOW_MS, well
 from tests.support.ports import free_port
@@ -31,6 +32,11 @@ async def scan_after(node, days):
     await publish(node, "later")
     for retention in node.node.parts.shards.retention.values():
         await retention._scan()
+
+
+async def mirror(source, target):
+    request = admin_pb2.CreateMirrorRequest(name="m", servers=[str(source.node.address)], topics=[TOPIC])
+    await target.admin.CreateMirror(request, timeout=SECONDS)
 
 
 def stored(node):
@@ -63,7 +69,9 @@ async def test_a_receiver_that_starts_late_gets_the_committed_message(instant):
     assert await reported(instant) == []
 
 
-@pytest.mark.parametrize("settings", [{"retention_ms": DAY_MS}, {"retention_bytes": 1 << 30}], ids=str)
+@pytest.mark.parametrize(
+    "settings", [{"retention_ms": DAY_MS}, {"retention_ms": 7 * DAY_MS}, {"retention_bytes": 1 << 30}], ids=str
+)
 async def test_a_chosen_retention_or_size_deletes_it(instant, settings):
     await made(instant, **settings)
     await commit(instant)
@@ -122,21 +130,50 @@ async def test_with_a_mirror_each_site_keeps_it_until_it_has_a_receiver_or_a_lim
         running(tmp_path / "tokyo", instant=True, cluster="tokyo") as tokyo,
     ):
         await made(paris)
+        await publish(paris, "plain")
         await commit(paris)
-        request = admin_pb2.CreateMirrorRequest(name="m", servers=[str(paris.node.address)], topics=[TOPIC])
-        await tokyo.admin.CreateMirror(request, timeout=SECONDS)
-        for count in 1, 2:
-            # The mirror's second read tells the source that the first message is stored.
+        await mirror(paris, tokyo)
+        for count in 2, 3:
+            # The mirror's second read tells the source that the first messages are stored.
             await until(lambda count=count: stored(tokyo) >= count)
             await publish(paris, "plain")
         for node in paris, tokyo:
             await scan_after(node, 9)
-            assert first_offset(node) == 0
+            assert first_offset(node) == 1
             assert await reported(node) == [TOPIC]
             async with AsyncTally(f"tally://{node.node.address}", timeout_s=SECONDS) as tally:
-                await tally.admin.update_topic(TOPIC, retention="8d")
+                await tally.admin.update_topic(TOPIC, retention="7d")
             await scan_after(node, 0)
-            assert first_offset(node) > 0
+            assert first_offset(node) > 1
+
+
+async def test_a_mirror_copies_an_explicit_retention_of_seven_days(tmp_path):
+    async with (
+        running(tmp_path / "paris", instant=True, cluster="paris") as paris,
+        running(tmp_path / "tokyo", instant=True, cluster="tokyo") as tokyo,
+    ):
+        await made(paris, retention_ms=7 * DAY_MS)
+        await commit(paris)
+        await mirror(paris, tokyo)
+        await until(lambda: stored(tokyo))
+        await scan_after(tokyo, 9)
+        assert first_offset(tokyo) == 1
+
+
+async def test_under_a_held_upgrade_seven_days_are_the_default_and_copies_are_kept(tmp_path):
+    held = {"hold_upgrades": "true", "stored_version": MACHINE_VERSION_MIN}
+    async with (
+        running(tmp_path / "paris", instant=True, cluster="paris") as paris,
+        running(tmp_path / "tokyo", instant=True, cluster="tokyo", **held) as tokyo,
+    ):
+        await made(paris, retention_ms=7 * DAY_MS)
+        await publish(paris, "plain")
+        await mirror(paris, tokyo)
+        await until(lambda: stored(tokyo))
+        request = admin_pb2.UpdateTopicRequest(name=TOPIC, retention_ms=7 * DAY_MS)
+        assert (await tokyo.admin.UpdateTopic(request, timeout=SECONDS)).topic.has_default_retention
+        await scan_after(tokyo, 9)
+        assert first_offset(tokyo) == 0
 
 
 @pytest.mark.parametrize(("pause_ms", "is_steady"), [(PAUSE_MS_MAX, True), (PAUSE_MS_MAX + 1, False)])

@@ -15,8 +15,8 @@ from tallymq.txn.queries.cross_shard import recorded_version
 
 FEATURES_BY_VERSION = {
     FILTER_SETTERS_VERSION: (
-        "filters that end with their consumers, mirrored filters, the deletion of mirrored groups, `group start`, and "
-        "`group reset --until`"
+        "filters that end with their consumers, mirrored filters, the deletion of mirrored groups, `group start`, "
+        "`group reset --until`, and an explicit retention of 7d"
     ),
 }
 """What waits for each state machine version above the minimum, in an operator's words."""

@@ -42,7 +42,7 @@ class Source:
     def _batch(self, offset: int) -> CopiedBatch:
         sent = self.messages[offset]
         records = RecordBatch(records=[Record(body=sent.body, key=sent.key.encode(), tag=sent.tag)]).SerializeToString()
-        copy = Copy(Origin(SITE, 0, offset + 1, EPOCH_MS + sent.began_us // 1_000), 1, sent.number, 0)
+        copy = Copy(Origin(SITE, 0, offset + 1, EPOCH_MS + sent.began_us // 1_000), 1, sent.number, 0, offset % 2 == 0)
         return CopiedBatch(copy, records, google_crc32c.value(records))
 
 
