@@ -1583,7 +1583,7 @@ type CreateTopicReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The topic as created.
 	Topic *Topic `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	// Whether each key has the same shard here as in the topic `beside`. Servers before 0.8.0 ignore that field.
+	// Whether each key has the same shard here as in the topic `beside`.
 	IsBeside      bool `protobuf:"varint,2,opt,name=is_beside,json=isBeside,proto3" json:"is_beside,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2722,7 +2722,7 @@ type GroupOptions struct {
 	// or else the cluster. [ms, 0 or 60,000 to 3,153,600,000,000]
 	DeadLettersKeptMs *uint64 `protobuf:"varint,6,opt,name=dead_letters_kept_ms,json=deadLettersKeptMs,proto3,oneof" json:"dead_letters_kept_ms,omitempty"`
 	// If not 0, the exact limit, for rates such as 20 a minute. max_rate is then this rate per second, rounded up, and
-	// setting max_rate alone clears it. A server before 0.7.0 ignores it, so send both and look for it in the reply.
+	// setting max_rate alone clears it.
 	// [messages, 0 to 1,000,000,000]
 	MaxRatePerHour *uint32 `protobuf:"varint,7,opt,name=max_rate_per_hour,json=maxRatePerHour,proto3,oneof" json:"max_rate_per_hour,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -2895,7 +2895,7 @@ type GroupQueue struct {
 	// [messages, 0 to 2^63 - 1]
 	Behind uint64 `protobuf:"varint,9,opt,name=behind,proto3" json:"behind,omitempty"`
 	// True: the group has never been given a message of this queue. No consumer has asked for one, and no reset has moved
-	// the group, so the queue only holds messages for it. A server before 0.10.0 never sets this.
+	// the group, so the queue only holds messages for it.
 	Unstarted     bool `protobuf:"varint,10,opt,name=unstarted,proto3" json:"unstarted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3073,7 +3073,7 @@ type PutGroupReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The group; if a topic was given, with the settings in effect on that topic.
 	Group *Group `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// A topic was given, but a node runs an older version: the settings were applied to the whole group.
+	// Never set.
 	GroupWide bool `protobuf:"varint,2,opt,name=group_wide,json=groupWide,proto3" json:"group_wide,omitempty"`
 	// The group's previous override for this topic, if it had one.
 	Replaced      *GroupSettings `protobuf:"bytes,3,opt,name=replaced,proto3" json:"replaced,omitempty"`
@@ -5386,7 +5386,7 @@ type TraceQueueRequest struct {
 	After []byte `protobuf:"bytes,8,opt,name=after,proto3" json:"after,omitempty"`
 	// Only this consumer group; empty = all. [name, 0 to 255 bytes]
 	Group string `protobuf:"bytes,9,opt,name=group,proto3" json:"group,omitempty"`
-	// Skip the offsets that all groups have finished, except dead letters. Nodes before 0.8.0 ignore this.
+	// Skip the offsets that all groups have finished, except dead letters.
 	SkipFinished  bool `protobuf:"varint,10,opt,name=skip_finished,json=skipFinished,proto3" json:"skip_finished,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6255,7 +6255,7 @@ type HandledDeadLetters struct {
 	OvertakenIds [][]byte `protobuf:"bytes,5,rep,name=overtaken_ids,json=overtakenIds,proto3" json:"overtaken_ids,omitempty"`
 	// Likewise those that are OVERTAKEN_UNKNOWN. [0 to 1,000 elements; id, 16 bytes]
 	MaybeOvertakenIds [][]byte `protobuf:"bytes,6,rep,name=maybe_overtaken_ids,json=maybeOvertakenIds,proto3" json:"maybe_overtaken_ids,omitempty"`
-	// Whether these two lists are complete. False for a deletion, and if a server before 0.4.0 took part in the call.
+	// Whether these two lists are complete. False for a deletion.
 	Checked bool `protobuf:"varint,7,opt,name=checked,proto3" json:"checked,omitempty"`
 	// Whether those in the two lists stay dead letters. Otherwise they were redriven, and `count` includes them.
 	LeftOut       bool `protobuf:"varint,8,opt,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
@@ -13481,7 +13481,7 @@ type NodeReport struct {
 	FreeBytesMin uint64 `protobuf:"varint,5,opt,name=free_bytes_min,json=freeBytesMin,proto3" json:"free_bytes_min,omitempty"`
 	// Disk space used by its log files, for all shards. [bytes, 0 to 2^63 - 1]
 	LogBytes uint64 `protobuf:"varint,6,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
-	// Disk space used by the data files in state/. Absent before 0.6.0. [bytes, 0 to 2^63 - 1]
+	// Disk space used by the data files in state/. [bytes, 0 to 2^63 - 1]
 	StateBytes *uint64 `protobuf:"varint,35,opt,name=state_bytes,json=stateBytes,proto3,oneof" json:"state_bytes,omitempty"`
 	// Why it currently rejects writes; empty if it accepts them. [text, 0 to 1,024 bytes]
 	Refusal string `protobuf:"bytes,7,opt,name=refusal,proto3" json:"refusal,omitempty"`
@@ -13522,7 +13522,7 @@ type NodeReport struct {
 	DiskFullMs *uint64 `protobuf:"varint,22,opt,name=disk_full_ms,json=diskFullMs,proto3,oneof" json:"disk_full_ms,omitempty"`
 	// CPU time of its process since startup; 0 = unknown. [ms, 0 to 2^63 - 1]
 	CpuMs uint64 `protobuf:"varint,23,opt,name=cpu_ms,json=cpuMs,proto3" json:"cpu_ms,omitempty"`
-	// How long its disk takes to sync. Absent before 0.4.0.
+	// How long its disk takes to sync.
 	Disk *DiskStatus `protobuf:"bytes,24,opt,name=disk,proto3" json:"disk,omitempty"`
 	// Only if its disk is nearly full: the topics that take the most space there, largest first. [0 to 3 elements]
 	LargestTopics []*TopicSpace `protobuf:"bytes,30,rep,name=largest_topics,json=largestTopics,proto3" json:"largest_topics,omitempty"`
@@ -13537,11 +13537,11 @@ type NodeReport struct {
 	HandlerConflicts []*HandlerConflict `protobuf:"bytes,27,rep,name=handler_conflicts,json=handlerConflicts,proto3" json:"handler_conflicts,omitempty"`
 	// Only from the leader of shard 0: the groups that retention does not wait for, by name. [0 to 100 elements]
 	UnprotectedGroups []*UnprotectedGroup `protobuf:"bytes,40,rep,name=unprotected_groups,json=unprotectedGroups,proto3" json:"unprotected_groups,omitempty"`
-	// How it is set up. Absent before 0.6.0.
+	// How it is set up.
 	Setup *NodeSetup `protobuf:"bytes,60,opt,name=setup,proto3" json:"setup,omitempty"`
-	// Its load in the last minute. Absent in its first minute, and before 0.6.0.
+	// Its load in the last minute. Absent in its first minute.
 	Load *NodeLoad `protobuf:"bytes,61,opt,name=load,proto3" json:"load,omitempty"`
-	// Its view of an upgrade. Absent before 0.8.0.
+	// Its view of an upgrade.
 	Upgrade *UpgradeStatus `protobuf:"bytes,62,opt,name=upgrade,proto3" json:"upgrade,omitempty"`
 	// Only from the leader of shard 0: the groups that have due messages and consumers on a topic, but have acknowledged
 	// nothing there for a minute, longest first. [0 to 100 elements]
@@ -13551,7 +13551,7 @@ type NodeReport struct {
 	UnreadTopics []*UnreadTopic `protobuf:"bytes,64,rep,name=unread_topics,json=unreadTopics,proto3" json:"unread_topics,omitempty"`
 	// Those that it or its gateways have seen in use, soonest expiry first. [0 to 100 elements]
 	ExpiringCredentials []*ExpiringCredential `protobuf:"bytes,65,rep,name=expiring_credentials,json=expiringCredentials,proto3" json:"expiring_credentials,omitempty"`
-	// Whether it is short of memory, and so rejects new messages except those of critical topics. Absent before 0.10.0.
+	// Whether it is short of memory, and so rejects new messages except those of critical topics.
 	MemoryAlarm bool `protobuf:"varint,70,opt,name=memory_alarm,json=memoryAlarm,proto3" json:"memory_alarm,omitempty"`
 	// The topics without groups whose queues, on the shards that it leads, keep a transaction's message beyond the
 	// default retention because nobody has read it. The first by name. [0 to 100 elements; name, 1 to 255 bytes]
@@ -14146,7 +14146,7 @@ type NodeLoad struct {
 	// Only from 70 percent: the topics with at least a tenth of the messages that it stores and delivers as a leader,
 	// and at least 100 a second, busiest first. [0 to 10 elements]
 	BusyTopics []*BusyTopic `protobuf:"bytes,2,rep,name=busy_topics,json=busyTopics,proto3" json:"busy_topics,omitempty"`
-	// The median lag of its event loop, which is how long a call waits for the node's attention; 0 before 0.8.0.
+	// The median lag of its event loop, which is how long a call waits for the node's attention.
 	// [ms, 0 to 2^63 - 1]
 	LoopLagMs     uint64 `protobuf:"varint,3,opt,name=loop_lag_ms,json=loopLagMs,proto3" json:"loop_lag_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -14443,7 +14443,7 @@ type DiskStatus struct {
 	PendingSyncMs uint64 `protobuf:"varint,2,opt,name=pending_sync_ms,json=pendingSyncMs,proto3" json:"pending_sync_ms,omitempty"`
 	// The syncs that have finished since startup. [calls, 0 to 2^63 - 1]
 	Syncs uint64 `protobuf:"varint,3,opt,name=syncs,proto3" json:"syncs,omitempty"`
-	// How long the last finished sync took; 0 before 0.5.0. [ms, 0 to 2^63 - 1]
+	// How long the last finished sync took. [ms, 0 to 2^63 - 1]
 	LastSyncMs    uint64 `protobuf:"varint,4,opt,name=last_sync_ms,json=lastSyncMs,proto3" json:"last_sync_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -14580,7 +14580,7 @@ type BlockedKey struct {
 	TransactionId []byte `protobuf:"bytes,2,opt,name=transaction_id,json=transactionId,proto3" json:"transaction_id,omitempty"`
 	// How long it has been in doubt. [ms, 0 to 2^63 - 1]
 	DurationMs uint64 `protobuf:"varint,3,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
-	// The transaction's producer group; empty before 0.9.0. [name, 0 to 255 bytes]
+	// The transaction's producer group. [name, 0 to 255 bytes]
 	ProducerGroup string `protobuf:"bytes,4,opt,name=producer_group,json=producerGroup,proto3" json:"producer_group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -15548,10 +15548,10 @@ type GroupLag struct {
 	DrainMs *uint64 `protobuf:"varint,6,opt,name=drain_ms,json=drainMs,proto3,oneof" json:"drain_ms,omitempty"`
 	// Whether the lag has recently stayed the same or grown.
 	NotDraining bool `protobuf:"varint,7,opt,name=not_draining,json=notDraining,proto3" json:"not_draining,omitempty"`
-	// Like age_ms, but without the waits that a handler, a pause or a rate limit has planned. Only in a NodeReport, and
-	// absent before 0.8.0. [ms, 0 to 2^63 - 1]
+	// Like age_ms, but without the waits that a handler, a pause or a rate limit has planned. Only in a NodeReport.
+	// [ms, 0 to 2^63 - 1]
 	OverdueMs *uint64 `protobuf:"varint,8,opt,name=overdue_ms,json=overdueMs,proto3,oneof" json:"overdue_ms,omitempty"`
-	// Whether the group is paused on the topic. Only in a NodeReport, and false before 0.9.0.
+	// Whether the group is paused on the topic. Only in a NodeReport.
 	Paused        bool `protobuf:"varint,9,opt,name=paused,proto3" json:"paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -15703,7 +15703,7 @@ type DeadLetterCount struct {
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// Its dead letters. [messages, 1 to 2^63 - 1]
 	Messages uint64 `protobuf:"varint,2,opt,name=messages,proto3" json:"messages,omitempty"`
-	// The topic that has the most of them. Empty before 0.6.0. [name, 0 to 255 bytes]
+	// The topic that has the most of them. [name, 0 to 255 bytes]
 	Topic         string `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -16057,7 +16057,7 @@ type BackupShard struct {
 	TimeMs uint64 `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// The format of the state. [format version, 7 to 2^32 - 1]
 	StateFormat uint32 `protobuf:"varint,5,opt,name=state_format,json=stateFormat,proto3" json:"state_format,omitempty"`
-	// The shard's clock, without the jumps that may yet be undone; 0 before 0.5.0. [Unix ms, 0 to 2^63 - 1]
+	// The shard's clock, without the jumps that may yet be undone. [Unix ms, 0 to 2^63 - 1]
 	CertainTimeMs uint64 `protobuf:"varint,6,opt,name=certain_time_ms,json=certainTimeMs,proto3" json:"certain_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -19010,7 +19010,7 @@ type User struct {
 	Grants []*Grant `protobuf:"bytes,4,rep,name=grants,proto3" json:"grants,omitempty"`
 	// Since when it is suspended; 0 = it is not. [Unix ms, 0 to 2^63 - 1]
 	SuspendedTimeMs int64 `protobuf:"varint,5,opt,name=suspended_time_ms,json=suspendedTimeMs,proto3" json:"suspended_time_ms,omitempty"`
-	// Its keys and certificates that are in use although they expire soon; none before 0.9.0. [0 to 3 elements]
+	// Its keys and certificates that are in use although they expire soon. [0 to 3 elements]
 	Expiring      []*ExpiringCredential `protobuf:"bytes,6,rep,name=expiring,proto3" json:"expiring,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -19146,7 +19146,7 @@ type CreateUserRequest struct {
 	// The secret itself, only for a key that RocketMQ clients sign with. It is stored encrypted under `secrets_key`. Send
 	// it only over TLS or loopback. [text, 0 to 255 bytes]
 	Secret string `protobuf:"bytes,4,opt,name=secret,proto3" json:"secret,omitempty"`
-	// When the key stops working; 0 = never. Older servers ignore it, so check the reply.
+	// When the key stops working; 0 = never.
 	// [Unix ms, 0 to 4,503,599,627,370,496]
 	ExpiresTimeMs int64 `protobuf:"varint,5,opt,name=expires_time_ms,json=expiresTimeMs,proto3" json:"expires_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -19230,7 +19230,7 @@ type AddUserKeyRequest struct {
 	// The secret itself, only for a key that RocketMQ clients sign with. It is stored encrypted under `secrets_key`. Send
 	// it only over TLS or loopback. [text, 0 to 255 bytes]
 	Secret string `protobuf:"bytes,4,opt,name=secret,proto3" json:"secret,omitempty"`
-	// When the key stops working; 0 = never. Older servers ignore it, so check the reply.
+	// When the key stops working; 0 = never.
 	// [Unix ms, 0 to 4,503,599,627,370,496]
 	ExpiresTimeMs int64 `protobuf:"varint,5,opt,name=expires_time_ms,json=expiresTimeMs,proto3" json:"expires_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
