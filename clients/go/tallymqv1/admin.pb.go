@@ -5108,7 +5108,7 @@ type ScanGroupReply struct {
 	RedrivenUntilOffset uint64 `protobuf:"varint,10,opt,name=redriven_until_offset,json=redrivenUntilOffset,proto3" json:"redriven_until_offset,omitempty"`
 	// The messages by offset, except those that were redriven for other groups. [0 to 4,096 elements]
 	Messages []*ScannedMessage `protobuf:"bytes,11,rep,name=messages,proto3" json:"messages,omitempty"`
-	// Whether all nodes know RedeliverMessagesRequest.skip_held. An older one would ignore it.
+	// Always true: RedeliverMessagesRequest.skip_held is honoured.
 	HoldsRepairs bool `protobuf:"varint,12,opt,name=holds_repairs,json=holdsRepairs,proto3" json:"holds_repairs,omitempty"`
 	// Offset after the last purged message; 0 if there is none. [offset, 0 to 2^63 - 1]
 	PurgedOffset uint64 `protobuf:"varint,13,opt,name=purged_offset,json=purgedOffset,proto3" json:"purged_offset,omitempty"`
