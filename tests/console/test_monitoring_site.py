@@ -45,3 +45,10 @@ async def test_a_user_who_may_not_describe_the_cluster_gets_none_of_its_figures(
 async def test_a_switch_leads_back_to_the_filtered_map(tab):
     form = await tab.form("/console/map/topic/pause?name=orders", {"Referer": f"{tab.http.url}/console/map?q=ord"})
     assert (await form.submit()).reply.headers["Location"] == "/console/map?q=ord"
+
+
+async def test_the_map_keeps_the_end_of_a_long_name(tab):
+    name = f"{'payments-' * 10}europe"
+    await tab.http.ok(f"PUT /v1/topics/{name}", json={"queue_count": 1})
+    await tab.http.ok("POST /v1/messages", json={"messages": [{"topic": name}]})
+    assert ">payments-payments-pa…nts-payments-europe<" in await tab.text("/console/map")

@@ -66,7 +66,7 @@ def test_a_users_page_refreshes_and_links_to_the_records_about_the_user(console,
     refresh(console)
     console.shows("second")
     console.click("Records about it")
-    console.shows("add_grants")
+    expect(console.row("add_grants")).to_have_count(2)
 
 
 def test_a_double_click_submits_once_and_the_keyboard_copies_the_key(console):
