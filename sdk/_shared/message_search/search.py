@@ -15,10 +15,11 @@ from typing import Any, Literal, NamedTuple
 
 from tallymq._base.formats import time_text
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.broker_logic.validation import TIME_MS_MAX
 from tallymq.proto.refusals import Error
 
 LIMIT_MAX = 1_000
+TIME_MS_MAX = 1 << 52
+"""The latest time that a request may name."""
 TOPICS_PAGE = 1_000
 NAMES_SHOWN_MAX = 8
 PASSED_MAX = 2_000
