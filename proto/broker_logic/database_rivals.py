@@ -60,10 +60,12 @@ class _Relation(Enum):
     DIFFERENT = auto()
 
 
-def _relation_by_id(one: Database, other: Database) -> _Relation:
+def _relation_by_id(one: Database, other: Database, *, had_same_server: bool) -> _Relation:
     if one.dialect != other.dialect:
         return _Relation.DIFFERENT
-    has_same_server = one.id[_HASH_DIGITS:] == other.id[_HASH_DIGITS:]
+    has_same_name = one.id[:_HASH_DIGITS] == other.id[:_HASH_DIGITS]
+    # After a restart or a failover, one tenant's consumers may still name the old server.
+    has_same_server = one.id[_HASH_DIGITS:] == other.id[_HASH_DIGITS:] or (had_same_server and not has_same_name)
     # The server of an SQLite file is its inode. Containers may mount one file at different paths.
     if one.id == other.id or (one.dialect == "sqlite" and has_same_server):
         return _Relation.SAME
@@ -74,7 +76,7 @@ def _relation_by_id(one: Database, other: Database) -> _Relation:
     if has_same_server:
         # In MySQL, a schema is a database.
         return _Relation.SCHEMAS
-    return _Relation.NAMESAKES if one.id[:_HASH_DIGITS] == other.id[:_HASH_DIGITS] else _Relation.DIFFERENT
+    return _Relation.NAMESAKES if has_same_name else _Relation.DIFFERENT
 
 
 @dataclass(eq=False)
@@ -177,10 +179,20 @@ class Rivals:
 
 
 def _relation(one: Stay, other: Stay) -> _Relation:
-    relation = _relation_by_id(one.database, other.database)
+    had_same_server = _was_on_server_of(one, other) or _was_on_server_of(other, one)
+    relation = _relation_by_id(one.database, other.database, had_same_server=had_same_server)
     # A tenant's schema is made by migrations. A dump also carries the heartbeats of its original along.
     is_copy = _has_heartbeats_of(one, other) != _has_heartbeats_of(other, one)
     return _Relation.DIFFERENT if relation is _Relation.SCHEMAS and is_copy else relation
+
+
+def _heartbeats_row(name_of: Database, server_of: Database) -> str:
+    return f"server {name_of.id[:_HASH_DIGITS]} {server_of.id[_HASH_DIGITS:]}"
+
+
+def _was_on_server_of(stay: Stay, other: Stay) -> bool:
+    row = _heartbeats_row(stay.database, other.database)
+    return any(each.row == row for each in stay.heartbeats)
 
 
 def _has_heartbeats_of(stay: Stay, other: Stay) -> bool:
@@ -206,7 +218,7 @@ def _keeps_out(senior: Stay, junior: Stay, now_ms: int) -> bool:
 
 def _lacks_heartbeats(senior: Stay, junior: Stay) -> bool:
     """Return whether the junior database left the senior server's history too early to be its successor."""
-    row = f"server {senior.database.id[:_HASH_DIGITS]} {senior.database.id[_HASH_DIGITS:]}"
+    row = _heartbeats_row(senior.database, senior.database)
     original = next((each for each in senior.heartbeats if each.row == row), None)
     if original is None or not junior.heartbeats:
         # A consumer may lack the right to read them.

@@ -155,6 +155,22 @@ async def test_two_schemas_are_reported_and_neither_waits(instant, first, second
     assert len(claims(instant).conflicts()) == 1
 
 
+@pytest.mark.parametrize(("dialect", "names"), [("postgresql", ("stock.a", "stock.b")), ("mysql", ("a", "b"))])
+@pytest.mark.parametrize("moves_first", [0, 1])
+async def test_after_a_failover_no_tenant_waits_for_one_that_hangs_on_the_old_server(
+    instant, dialect, names, moves_first
+):
+    homes = [database(name, "old", dialect) for name in names]
+    tenants = [Consumer(instant, with_heartbeats(each, each, 60 * MINUTE_MS)) for each in homes]
+    await run_side_by_side(*tenants)
+    moved = tenants.pop(moves_first)
+    moved.database = with_heartbeats(database(names[moves_first], "new", dialect), homes[moves_first], 60 * MINUTE_MS)
+    (hanging,) = tenants
+    for _ in range(4):
+        assert not await moved.must_wait()
+        assert not await hanging.must_wait(is_fresh=False)
+
+
 async def test_servers_that_one_process_reaches_in_turn_do_not_wait_for_each_other(instant):
     one, other = Consumer(instant, PRODUCTION), Consumer(instant, PRODUCTION)
     await run_side_by_side(one, other)
