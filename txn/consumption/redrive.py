@@ -30,6 +30,7 @@ from tallymq.txn.model.commands import DiscardDeadLetters, Redeliver, RedriveDea
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import DeadLettersRemoved, Redelivered, Rejection
 from tallymq.txn.model.state import CursorState, DeadState, QueueEntry, QueueState, Redrive
+from tallymq.txn.model.types import REAPPLY_MARKS_VERSION
 
 REPAIR_HELD = "repair held"
 """The start of a dead letter's reason if the consumer stopped a repair because its handler would send something twice.
@@ -59,9 +60,12 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
     def requeue(group_number: int, cursor: CursorState, dead: DeadState, removed: list[int]) -> None:
         mark = Redrive(group_number, command.redrive_id)
         earlier = dead.entry.redrive
-        if earlier is not None and not dead.reason.startswith(REPAIR_HELD):
+        is_released = dead.reason.startswith(REPAIR_HELD)
+        if earlier is not None and not is_released:
             mark = replace(mark, repair_ms=earlier.repair_ms, skip_held=earlier.skip_held)
-        _append_again(draft, command, mark, cursor, dead.entry, removed, hashes if is_ordered else None)
+        marks_reapplied = not is_released and draft.machine_version() >= REAPPLY_MARKS_VERSION
+        key_hashes = hashes if is_ordered else None
+        _append_again(draft, command, mark, cursor, dead.entry, removed, key_hashes, marks_reapplied=marks_reapplied)
 
     # Messages that were committed earlier in this entry come first.
     append_visible(draft)
@@ -161,14 +165,24 @@ def _append_again(
     entry: QueueEntry,
     named: list[int],
     hashes: dict[int, int] | None,
+    *,
+    marks_reapplied: bool = False,
 ) -> None:
-    """Append some offsets of an entry for one group. On a key-ordered queue, `hashes` has the key hash of each."""
+    """Append some offsets of an entry for one group. On a key-ordered queue, `hashes` has the key hash of each.
+
+    With `marks_reapplied`, an offset that a reset has reapplied gets a repair mark, so it stays a repair.
+    """
     earlier = 0 if entry.redrive is None else entry.redrive.replay_epoch
     for epoch, members in groupby(named, lambda offset: epoch_at(cursor.epochs, offset) or earlier):
         offsets = list(members)
         records = bits.of([record_at(entry, offset) for offset in offsets])
         packed = b"" if hashes is None else hold_queue.pack([hashes[offset] for offset in offsets])
-        append(draft, command.topic, command.queue, entry.source, records, packed, replace(mark, replay_epoch=epoch))
+        marked = replace(mark, replay_epoch=epoch)
+        # An epoch is the time of its reset. An entry that was redriven since then has the mark, or was released.
+        is_reapplied = epoch > (0 if entry.redrive is None else entry.visible_ms)
+        if marks_reapplied and is_reapplied:
+            marked = replace(marked, repair_ms=mark.repair_ms or entry.visible_ms)
+        append(draft, command.topic, command.queue, entry.source, records, packed, marked)
 
 
 def _hash_at(entry: QueueEntry, offset: int) -> int:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallymq import Step, Tally
+from tallymq import Reject, Step, Tally
 from tallymq.exceptions import OutOfRange
 from tallymq.types import utc_time
 from tests.support.sdk.adapters import ADD
@@ -70,6 +70,29 @@ def test_what_has_no_stable_id_is_held_until_a_redrive(tally, memory_broker, rea
     reapply()
     (letter,) = memory_broker.dead_letters("orders", "b")
     assert (letter.reason.partition(":")[0], len(memory_broker.messages("payouts"))) == ("repair held", 1)
+
+    tally.admin.redrive_dead_letters("b", "orders", reason="repair held")
+    memory_broker.wait_until_idle(WAIT_S)
+    assert len(memory_broker.messages("payouts")) == 2
+
+
+def test_a_redrive_after_another_failure_does_not_release_a_reapplied_message(tally, memory_broker, reapply):
+    errors = []
+
+    @tally.consumer("orders", group="b", concurrency=1, batch=2)
+    def pay(_messages, db):
+        if errors:
+            raise errors.pop()
+        tally.publish(db, "payouts", "")
+
+    tally.start()
+    tally.publish("orders", "")
+    memory_broker.wait_until_idle(WAIT_S)
+    errors.append(Reject("the table was not emptied"))
+    reapply()
+    tally.admin.redrive_dead_letters("b", "orders")
+    memory_broker.wait_until_idle(WAIT_S)
+    assert len(memory_broker.messages("payouts")) == 1
 
     tally.admin.redrive_dead_letters("b", "orders", reason="repair held")
     memory_broker.wait_until_idle(WAIT_S)

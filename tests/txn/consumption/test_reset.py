@@ -1,8 +1,19 @@
-"""A reset does bounded work per entry, however much state the group has."""
+"""A reset does bounded work per entry, however much state the group has, and what it reapplies stays a repair."""
+
+import pytest
 
 from tallymq.txn.model import keys
-from tallymq.txn.model.commands import EnsureQueue, Expire, Lease, Publish, PutGroup, ResetQueue
-from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.model.commands import (
+    EnsureQueue,
+    Expire,
+    Lease,
+    NegativeAcknowledge,
+    Publish,
+    PutGroup,
+    RedriveDeadLetters,
+    ResetQueue,
+)
+from tallymq.txn.model.types import REAPPLY_MARKS_VERSION, Batch, Identity
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import expiry_limit
 from tests.support.view import Shard
@@ -25,3 +36,15 @@ def test_thousands_of_key_locks_are_removed_in_chunks():
         assert len(shard.changed) <= 2 * LIMIT + 2
         command = Expire(expiry_limit(shard.view, shard.now_ms, LIMIT))
     assert not [key for key, _ in shard.view.items() if key[:1] in (keys.IN_FLIGHT, keys.KEY_LOCKS, keys.WAITING)]
+
+
+@pytest.mark.parametrize("version", [REAPPLY_MARKS_VERSION - 1, REAPPLY_MARKS_VERSION])
+def test_a_redrive_marks_only_reapplied_messages_and_only_once_every_replica_would(one_queue, version):
+    queue = one_queue(version=version)
+    queue.publish(1, 2)
+    queue.do(ResetQueue("g", 0, "t", 1, 0, 1, queue.now_ms + 1, True, LIMIT))
+    queue.do(ResetQueue("g", 0, "t", 1, 0, 0, queue.now_ms + 2, False, LIMIT))
+    queue.do(NegativeAcknowledge("g", tuple(queue.lease().values()), 0, "no", True))
+    queue.do(RedriveDeadLetters("g", "t", 1, 0, (0, 1), key_hashes=(), redrive_id=1))
+    spans = queue.do(Lease("g", "t", 0, 1, 10, 1_000, 1_000, False)).spans
+    assert [bool(each.redrive.repair_ms) for each in spans] == [False, version == REAPPLY_MARKS_VERSION]
