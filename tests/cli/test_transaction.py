@@ -74,7 +74,10 @@ def test_list_filters_and_counts_unanswered_transactions(tallymq: Tallymq, serve
     assert server.asked["ListTransactions"] == [
         admin.ListTransactionsRequest(unanswered=True, older_ms=600_000, limit=100),
     ]
-    assert listed.err == "9 messages in doubt in total.\nAbout 4 of these had 15 unanswered checks in a row; see --unanswered.\n"
+    assert listed.err.splitlines() == [
+        "9 messages in doubt in total.",
+        "About 4 of these had 15 unanswered checks in a row; see --unanswered.",
+    ]
 
 
 def test_show_prints_the_timeline(tallymq: Tallymq, server: Canned) -> None:

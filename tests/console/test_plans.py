@@ -71,6 +71,11 @@ async def test_a_topic_is_not_called_ready_with_other_settings_than_those_typed(
     assert (await tab.http.send("GET /v1/topics/new")).status == 404
 
 
+async def test_a_topic_whose_retention_is_left_alone_keeps_unread_transactions(tab):
+    await (await tab.form(url("topic/create"))).submit(name="transfers")
+    assert (await tab.http.ok("GET /v1/topics/transfers"))["topic"]["has_default_retention"]
+
+
 async def test_a_deletion_spares_a_later_topic_of_the_same_name(tab):
     plan = await tab.form(url("topic/delete", name="orders"))
     await tab.http.ok("DELETE /v1/topics/orders")

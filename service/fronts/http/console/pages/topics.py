@@ -91,10 +91,11 @@ async def _show(visit: Visit) -> View:
 
 async def _ask_create(_visit: Visit) -> Prompt:
     kinds = {"": "As published", "key": "In order for each key", "priority": "By priority"}
+    retention = "Such as 12h or 30d. Empty for 7d, which also keeps a transaction's message until somebody has read it."
     fields = (
         Field("name", "Name", help="A tenant's topics are named TENANT/NAME.", required=True),
         Field("queues", "Queues", help="Empty for the default. You can add queues later, but not remove them."),
-        Field("retention", "Retention", "7d", "How long messages are kept, such as 12h or 30d."),
+        Field("retention", "Retention", help=retention),
         Field("order", "Delivery order", help="It cannot be changed later.", choices=kinds),
         Field("spread", "Spread the queues over the shards", help="For a load too heavy for one.", kind="checkbox"),
         Field("beside", "Beside", help="A topic whose shards it shares, which makes transactions with both cheaper."),
