@@ -17,6 +17,7 @@ class Shape(NamedTuple):
     retention_bytes: int
     queue_shards: tuple[int, ...]
     is_ordered: bool
+    has_default_retention: bool
 
 
 class TopicChange(NamedTuple):
@@ -29,6 +30,16 @@ class TopicChange(NamedTuple):
     def shortens_retention(self) -> bool:
         """Whether messages are kept for less time."""
         return self.new.retention_ms < self.old.retention_ms
+
+    @property
+    def ends_default_retention(self) -> bool:
+        """Whether the unread messages of transactions are no longer spared. Even a longer retention ends that."""
+        return self.old.has_default_retention and not self.old.retention_bytes and not self.new.has_default_retention
+
+    @property
+    def expires_more(self) -> bool:
+        """Whether the new retention may delete a message that the old one keeps."""
+        return self.shortens_retention or self.ends_default_retention
 
     @property
     def lowers_size_limit(self) -> bool:
@@ -48,8 +59,13 @@ class TopicChange(NamedTuple):
         return steps
 
     def warnings(self) -> list[str]:
-        """Return what the topic's senders must heed."""
+        """Return the effects that the changed values do not suggest."""
         warnings = []
+        if self.ends_default_retention and not self.shortens_retention:
+            warnings.append(
+                "On a topic without groups, only the default retention keeps a transaction's message until somebody "
+                "has read it. The new one deletes it unread."
+            )
         if set(self.new.queue_shards) - set(self.old.queue_shards):
             warnings.append(f"Some of the new queues are on shards that the topic did not use. {FIXED_SENDERS}")
         if self.new.retention_bytes and not self.old.retention_bytes and not self.new.is_ordered:

@@ -309,13 +309,14 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
 
 def _shape(found: Topic) -> Shape:
     retention_ms = found.retention // timedelta(milliseconds=1)
-    return Shape(retention_ms, found.retention_bytes or 0, found.queue_shards, found.order is not None)
+    is_ordered = found.order is not None
+    return Shape(retention_ms, found.retention_bytes or 0, found.queue_shards, is_ordered, found.has_default_retention)
 
 
 def _say_deletions(run: Run, name: str, change: TopicChange) -> None:
     """Count the messages beyond the new limits, if the topic's shards answer."""
     try:
-        if change.shortens_retention:
+        if change.expires_more:
             before = utc_time(max(int(time.time() * 1_000) - change.new.retention_ms, 1))
             expired = run.reader.plan_purge(name, before, None, delayed=False).preview
             run.printer.say(change.expired_text(expired.messages))

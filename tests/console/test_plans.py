@@ -76,6 +76,18 @@ async def test_a_topic_whose_retention_is_left_alone_keeps_unread_transactions(t
     assert (await tab.http.ok("GET /v1/topics/transfers"))["topic"]["has_default_retention"]
 
 
+async def test_the_plan_of_a_longer_retention_says_that_the_default_no_longer_keeps_unread_transactions(tab):
+    async def plan_for(retention):
+        return await (await tab.form(url("topic/settings", name="transfers"))).submit(retention=retention)
+
+    await tab.http.ok("PUT /v1/topics/transfers")
+    plan = await plan_for("30d")
+    assert "deletes it unread" in plan.text
+    assert "0 messages older than 30d" in plan.text
+    await plan.submit()
+    assert "deletes it unread" not in (await plan_for("60d")).text
+
+
 async def test_a_deletion_spares_a_later_topic_of_the_same_name(tab):
     plan = await tab.form(url("topic/delete", name="orders"))
     await tab.http.ok("DELETE /v1/topics/orders")

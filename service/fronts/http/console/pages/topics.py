@@ -186,7 +186,8 @@ async def _update(form: SettingsForm, *, dry_run: bool) -> pb.Topic:
 
 def _shape(topic: pb.Topic) -> Shape:
     now = topic.settings
-    return Shape(now.retention_ms, now.retention_bytes, tuple(topic.queue_shards), bool(now.order))
+    shards = tuple(topic.queue_shards)
+    return Shape(now.retention_ms, now.retention_bytes, shards, bool(now.order), topic.has_default_retention)
 
 
 async def _deletions(visit: Visit, reply: pb.GetTopicReply, change: TopicChange) -> list[str]:
@@ -198,7 +199,7 @@ async def _deletions(visit: Visit, reply: pb.GetTopicReply, change: TopicChange)
             return uncounted
         queues = [(each.next_offset - each.first_offset, each.record_bytes) for each in reply.topic.queues]
         counts.append(change.excess_text(queues))
-    if change.shortens_retention:
+    if change.expires_more:
         before_ms = max(visit.core.forwarding.directory.clock_ms() - change.new.retention_ms, 1)
         call = partial(visit.admin.purge_topic, principal=visit.principal)
         try:
