@@ -9,6 +9,11 @@ from typing import NamedTuple
 from tallymq._base.formats import counted, duration_text, size_text
 from tallymq._shared.cluster.uneven_load import FIXED_SENDERS
 
+ENDS_DEFAULT_RETENTION = (
+    "On a topic without groups, only the default retention keeps a transaction's message until somebody has read it. "
+    "The new one deletes it unread."
+)
+
 
 class Shape(NamedTuple):
     """The settings of a topic whose change needs a warning. `retention_bytes` is 0 for no limit."""
@@ -62,10 +67,7 @@ class TopicChange(NamedTuple):
         """Return the effects that the changed values do not suggest."""
         warnings = []
         if self.ends_default_retention and not self.shortens_retention:
-            warnings.append(
-                "On a topic without groups, only the default retention keeps a transaction's message until somebody "
-                "has read it. The new one deletes it unread."
-            )
+            warnings.append(ENDS_DEFAULT_RETENTION)
         if set(self.new.queue_shards) - set(self.old.queue_shards):
             warnings.append(f"Some of the new queues are on shards that the topic did not use. {FIXED_SENDERS}")
         if self.new.retention_bytes and not self.old.retention_bytes and not self.new.is_ordered:

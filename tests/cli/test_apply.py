@@ -110,6 +110,7 @@ def test_a_retention_of_seven_days_replaces_the_default(site):
     assert "still has the default retention" in site.run("topic", "create", site.name, "--retention", "7d").err
     assert "from the default to 7d" in site.run("topic", "update", site.name, "--retention", "7d", "--dry-run").err
     assert "deletes it unread" in site.run("topic", "update", site.name, "--retention", "30d", "--dry-run").err
+    assert "deletes it unread" in site.warnings(text.replace("7d", "30d"))[0]
     assert "retention: the default -> 7d" in site.expect_applied(text).out
     assert site.run("topic", "show", site.name, "-o", "json").data["has_default_retention"] is False
 

@@ -8,6 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 
 from tallymq._base.topics import topic_request
 from tallymq._shared.slips import slips_of
+from tallymq._shared.topic_changes import ENDS_DEFAULT_RETENTION
 from tallymq.admin import Topic
 from tallymq.cli.apply.files import TOPIC_OPTIONS, Settings
 from tallymq.cli.apply.leftovers import leftovers_of_topic
@@ -103,6 +104,8 @@ def _plan_update(run: Run, plan: Plan, topic: Topic, wanted: Settings) -> None:
             for name, risk in _RISKS_OF_LESS.items()
             if (changed.get(name) or math.inf) < (current[name] or math.inf)
         }
+        if "retention" in changed and topic.has_default_retention and not topic.retention_bytes:
+            plan.warnings.append(f"Topic {topic.name}: {ENDS_DEFAULT_RETENTION}")
         changes = changes_of(TOPIC_OPTIONS, changed, current, risks)
         if states_default:
             explicit = Change("retention", "the default", show_duration(wanted["retention"]))
