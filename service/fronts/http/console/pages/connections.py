@@ -21,7 +21,13 @@ async def _list(visit: Visit) -> View:
 async def _ask(visit: Visit) -> Prompt:
     filters = visit.kept(*_FILTERS)
     chosen = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in filters.items() if value)
-    plan = [f"Close the connections with {chosen or 'no filter'}.", "Their calls fail. The clients may connect again."]
+    found = await visit.admin.list_connections(pb.ListConnectionsRequest(limit=ROWS, **filters), visit.principal)
+    at_least = "at least " if found.next or found.missing_servers else ""
+    plan = [
+        f"Close the connections with {chosen or 'no filter'}: {at_least}{len(found.connections):,} now, "
+        "and any that match by the time you confirm.",
+        "Their calls fail. The clients may connect again.",
+    ]
     return Prompt("Close connections", "Close", url("connections"), plan, hidden=filters, is_destructive=True)
 
 
