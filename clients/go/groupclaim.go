@@ -17,7 +17,7 @@ const (
 	claimWait = 30 * time.Second
 	// lookWait is how long a claim waits for the database. The broker expects its next call within 5 s.
 	lookWait = 2 * time.Second
-	// refusedClaimPause is for errors that a quick retry would not cure, such as that of a server of 0.10.0.
+	// refusedClaimPause is for errors that a quick retry would not cure, such as that of a server without the call.
 	refusedClaimPause = 30 * time.Second
 )
 

@@ -31,7 +31,7 @@ ANSWER_S = 4.0
 PAUSE_S_MIN = 0.25
 PAUSE_S_MAX = 5.0
 LONG_PAUSE_S = 30.0
-"""The pause for what a quick retry would not cure, such as a server of 0.10.0."""
+"""The pause for what a quick retry would not cure, such as a server without the call."""
 WAITS = "waits, because its group runs on another database. The log names both databases"
 SHARES = "shares its group with another database, and gets only some of the messages. The log names both databases"
 

@@ -1,7 +1,7 @@
 """How an operator ends a saga: an abort compensates it, and a close leaves it as it is.
 
 Both change the saga's row under its lock, so a reply counts wholly before them or wholly after them. The starter needs
-no new kind of message for them, and so a process of 0.10.0 follows them too.
+no new kind of message for them, and so a process of the last release follows them too.
 """
 
 from __future__ import annotations

@@ -266,7 +266,7 @@ class Progress:
         self.stuck_reason = _WAITS_FOR_STARTER
 
     def close(self, now_ms: int, reason: str) -> None:
-        """End the saga as it is. To 0.10.0 it looks failed, and so that release runs nothing for it either."""
+        """End the saga as it is. To the last release it looks failed, so that one runs nothing for it either."""
         self.note(now_ms, CLOSED, reason)
         self.reason = reason
         self.stuck_reason = ""
@@ -308,7 +308,7 @@ class Progress:
         return len(self.events) < len(before)
 
     def dumps(self) -> str:
-        """Return the stored form. Add no field: 0.10.0 shares the table in a deployment, and would fail on it."""
+        """Return the stored form. Add no field: the last release shares the table, and would fail on it."""
         fields = asdict(self)
         for step in fields["steps"]:
             step["timeout"] = step["timeout"] and f"{duration_ms('timeout', step['timeout'])}ms"

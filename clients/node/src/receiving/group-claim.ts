@@ -12,7 +12,7 @@ const LOOK_MS_MAX = 2_000;
 /** One look, and the 3 s after which a node that finds no leader answers a first call by itself. */
 const FIRST_TRY_MS_MAX = 6_000;
 const PAUSE_MS = 1_000;
-/** For errors that a quick retry would not cure, such as that of a server of 0.10.0. */
+/** For errors that a quick retry would not cure, such as that of a server without the call. */
 const LONG_PAUSE_MS = 30_000;
 const WAITS = "The consumer waits, because its group runs on another database. The log names both databases.";
 

@@ -27,7 +27,7 @@ final class GroupClaim {
     private static final long FIRST_TRY_MS_MAX = 6000;
 
     private static final long PAUSE_MS = 1000;
-    /** For errors that a quick retry would not cure, such as that of a server of 0.10.0. */
+    /** For errors that a quick retry would not cure, such as that of a server without the call. */
     private static final long LONG_PAUSE_MS = 30_000;
 
     private static final String WAITS =
