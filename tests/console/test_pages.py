@@ -410,7 +410,7 @@ def test_a_connection_is_listed_and_closed(console, cluster):
         console.shows("anonymous")
         console.check("connections")
         console.click("Close all that match")
-        console.shows("Close the connections with protocol grpc: ", " now, and any that match")
+        console.shows("Close the connections with protocol grpc: ", " now.", "by the time you confirm")
         console.click("Close")
         console.shows("Connections closed")
 

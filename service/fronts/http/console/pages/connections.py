@@ -24,8 +24,8 @@ async def _ask(visit: Visit) -> Prompt:
     found = await visit.admin.list_connections(pb.ListConnectionsRequest(limit=ROWS, **filters), visit.principal)
     at_least = "at least " if found.next or found.missing_servers else ""
     plan = [
-        f"Close the connections with {chosen or 'no filter'}: {at_least}{len(found.connections):,} now, "
-        "and any that match by the time you confirm.",
+        f"Close the connections with {chosen or 'no filter'}: {at_least}{len(found.connections):,} now.",
+        "Any that match by the time you confirm are closed too.",
         "Their calls fail. The clients may connect again.",
     ]
     return Prompt("Close connections", "Close", url("connections"), plan, hidden=filters, is_destructive=True)
