@@ -79,6 +79,8 @@ class RouteRequests:
     def succeeded(self) -> None:
         """Forget the failures before a successful refresh."""
         self._problems.clear()
+        # The refusal of an earlier request may come from a server that the client has just left.
+        self._leave_time = max(self._leave_time, asyncio.get_running_loop().time())
         self.outages.has_named_other_cluster = False
 
     def candidates(self, leaders: LeaderTable, slow: Collection[str]) -> list[str]:

@@ -12,6 +12,7 @@ from tallymq._transport.channel import FORWARDING, MESSAGING, Channels
 from tallymq._transport.dial import Resolver
 from tallymq._transport.routes import Routes
 from tallymq._transport.routing import search
+from tallymq.exceptions import TallyError
 from tallymq.proto import FORWARD_KEY, FORWARD_TO_NODE, admin_pb2, admin_pb2_grpc, messaging_pb2_grpc
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.service.core.errors import Error, Refused
@@ -160,6 +161,22 @@ async def test_an_idle_client_finds_the_only_gateway_that_is_not_cut_off(site, r
     await until(lambda: healthy.watches)
     # A refresh after the refused watch may reach the healthy gateway before the search moves there.
     assert site.moves == 1 or (site.moves == 0 and lost == NODES)
+
+
+@pytest.mark.parametrize("site", ["balancer"], indirect=True)
+async def test_a_refusal_from_before_a_move_does_not_close_the_connection(site):
+    with closing(Channels(None)) as channels:
+        requests = Routes(site.seeds, channels, "always")._requests
+
+        async def refuse_after_a_move(context):
+            requests.succeeded()
+            await abort(context, Refused(Error.NOT_LEADER, "this server reaches too few nodes"))
+
+        site.first._route = refuse_after_a_move
+        for _ in range(2):
+            with pytest.raises(TallyError):
+                await requests.first_answer([site.seeds[0] + FORWARDING], [])
+    assert site.connections == 1
 
 
 @pytest.mark.parametrize("site", ["name"], indirect=True)
