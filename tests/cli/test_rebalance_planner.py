@@ -82,7 +82,7 @@ def test_a_small_topic_is_not_spread_onto_the_busiest_node():
     [
         (grown_to(9, ORDERS), "orders gets no queues, because it is ordered by key. Only a new topic"),
         (grown_to(9, replace(ORDERS, queue_weights=(9, 0, 0, 1))), "A few of its queues carry"),
-        (grown_to(9, replace(CLICKS, obstacle="of its senders", has_unused_queues=True)), "others need a new topic"),
+        (grown_to(9, replace(CLICKS, obstacle="of its senders", has_unused_queues=True)), "They need a new topic"),
         (grown_to(3, replace(CLICKS, obstacle="it has keys")), "`tallymq topic update clicks --queues 12`"),
         (grown_to(3, replace(CLICKS, is_busy=False)), "too little traffic"),
         (grown_to(9, ORDERS, replace(CLICKS, is_busy=False)), "each topic is too quiet"),

@@ -74,7 +74,7 @@ def test_a_mistake_spends_no_token(config, served, tmp_path):
     with pytest.raises(SettingsError, match="holds other files"):
         first_start(config).join(ClientFiles())
     (tmp_path / TOKEN_FILE).write_bytes(b"\xff")
-    with pytest.raises(SettingsError, match="join-token: "):
+    with pytest.raises(SettingsError, match="join-token is not UTF-8"):
         first_start(config).join(ClientFiles())
     assert served.asked == []
 
