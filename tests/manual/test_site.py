@@ -26,14 +26,16 @@ QUESTIONS = {
     "maximum message size": "docs/limits.html#maximum-message-size",
     "DLQ": "docs/guides/dead-letters.html",
     "exactly once": "docs/faq.html#is-delivery-exactly-once",
-    "timeout": "docs/faq.html#how-do-i-set-a-timeout",
+    "timeout": "docs/libraries.html#handler-timeout",
     "handler_timeout_s": "api/tallymq.html#name-handler_timeout_s",
     "How can I stop a task that I have already enqueued from Sidekiq, and cancel it?": "docs/faq.html#how-do-i-cancel",
-    "my subscriber gets the same event twice": "docs/faq.html#why-was-a-message-delivered-twice",
+    "my subscriber gets the same event twice": "docs/troubleshooting.html#duplicates",
     "Is it possible to run more workers than partitions?": "docs/faq.html#do-consumers-rebalance",
-    "FailedRetryInterval": "docs/faq.html#how-do-i-configure-the-number-of-retries",
+    "how many retries": "docs/guides/consumers.html#how-many-retries",
     "right to be forgotten": "docs/faq.html#how-do-i-erase-personal-data",
-    "subscriber receives nothing": "docs/faq.html#why-does-my-consumer-not-receive",
+    "subscriber receives nothing": "docs/troubleshooting.html#a-message-does-not-arrive",
+    "split a service": "docs/guides/changing.html#splitting-a-service",
+    "default retention": "docs/guides/topics.html#how-long-messages-are-kept",
 }
 
 
