@@ -157,8 +157,8 @@ def _print(printer: Printer, group: str, done: GroupReset, *, dry_run: bool) -> 
 
 def _print_reapplied(printer: Printer, done: GroupReset) -> None:
     if done.until:
-        # A repeated request has no plan to count from.
-        count = f" ({sum(each.reapplied for each in done.queues):,})" if done.queues else ""
+        # A repeated request has no plan to count from. The count includes redriven copies, which add nothing.
+        count = f" (up to {sum(each.reapplied for each in done.queues):,})" if done.queues else ""
         printer.say(f"Consumers with an inbox apply the messages before {done.until} again{count}, and skip the rest.")
     else:
         printer.say("Consumers with an inbox apply the replayed messages again.")

@@ -98,7 +98,7 @@ def test_a_bounded_reset_counts_what_is_applied_again_and_says_that_ids_stay(tal
     reset = admin.GroupReset(topic="orders", reapply=True, replayed=42, until="offset 40")
     server.will("ResetGroup", admin.ResetGroupReply(reset=reset, queues=[{"replayed": 42, "reapplied": 30}]))
     said = tallymq(*BOUNDED).err
-    assert "before offset 40 again (30)" in said
+    assert "before offset 40 again (up to 30)" in said
     assert "publish keeps its ids" in said
     assert server.asked["ResetGroup"][-1].until_offset == 40
 

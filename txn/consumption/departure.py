@@ -65,6 +65,7 @@ def _departing(cursor_id: bytes, cursor: CursorState, queue: QueueState) -> Curs
         ordered_by_key=cursor.ordered_by_key,
         clearing_from=keys.in_flight_key(cursor_id, 0),
         epochs=cursor.epochs,
+        bounded_epochs=cursor.bounded_epochs,
         is_departing=True,
     )
 
@@ -75,7 +76,7 @@ def remove_cursor(draft: Draft, cursor_id: bytes, cursor: CursorState) -> None:
     queue = load(draft, cursor.topic, number)
     draft.delete(keys.cursor_key(cursor_id))
     if not queue.removing:
-        keep_epochs(draft, cursor_id, cursor.epochs, queue)
+        keep_epochs(draft, cursor_id, cursor, queue)
     provisional.cursor_removed(draft, cursor.group, cursor.topic, number, queue)
     # A consumer that has returned meanwhile is waiting for a new cursor.
     draft.grew(cursor.topic, number, cursor.group)

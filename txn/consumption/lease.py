@@ -32,7 +32,7 @@ from tallymq.txn.consumption.in_flight import (
     put_range,
     within,
 )
-from tallymq.txn.consumption.replay_epoch import by_epoch, kept_epochs
+from tallymq.txn.consumption.replay_epoch import by_epoch, with_kept_epochs
 from tallymq.txn.consumption.retry import REFUND_DUE_MS
 from tallymq.txn.consumption.skipping import Window, has_current_filter, window_for
 from tallymq.txn.messages.queue import offset_at
@@ -185,8 +185,8 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
         no_backoff=command.no_backoff,
     )
     cursor, found = _lease_in_turn(draft, command, cursor_id, cursor, queue, template, budget)
-    if cursor.epochs:
-        found = list(by_epoch(cursor.epochs, found))
+    if cursor.epochs or cursor.bounded_epochs:
+        found = list(by_epoch(cursor, found))
     if found:
         cursor = replace(cursor, lease_last=_last_token(command, token, found))
     if cursor is not known:
@@ -287,8 +287,8 @@ def _new_cursor(
     start = queue.next_offset if command.start_at_latest else queue.first_offset
     if command.start_at_ms:
         start = offset_at(draft, keys.queue_id_of(queue.topic_id, number), queue, command.start_at_ms)
-    epochs = kept_epochs(draft, keys.cursor_id_of(queue.topic_id, number, group.number))
-    cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key, epochs=epochs)
+    cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
+    cursor = with_kept_epochs(draft, keys.cursor_id_of(queue.topic_id, number, group.number), cursor)
     cursor = unhandled.under_filter(replace(cursor, skipped=unhandled.added((), [(0, start)])), group)
     # Stored data: older entries start the tokens of other cursors at 0.
     if queue.ordered_by_key or group.deletion or versioning.known(draft) >= MONOTONIC_TOKENS_VERSION:

@@ -31,7 +31,7 @@ from tallymq.txn.consumption.in_flight import (
     spanning,
 )
 from tallymq.txn.consumption.key_lock import first_token
-from tallymq.txn.consumption.replay_epoch import kept_epochs
+from tallymq.txn.consumption.replay_epoch import with_kept_epochs
 from tallymq.txn.consumption.retry import store_dead_letters
 from tallymq.txn.messages import usage
 from tallymq.txn.messages.queue import append, load
@@ -158,7 +158,11 @@ def requeue(draft: Draft, cursor_id: bytes, cursor: CursorState, due: InFlightRa
     group_number = keys.group_number_of(cursor_id)
     mark = entry.redrive or Redrive(group_number, redrive_id=0)
     mark = replace(
-        mark, group_number=group_number, attempts=due.attempt, visible_ms=mark.visible_ms or entry.visible_ms
+        mark,
+        group_number=group_number,
+        attempts=due.attempt,
+        visible_ms=mark.visible_ms or entry.visible_ms,
+        distance=0,
     )
     key_hash = keys.packed_part(entry.key_hashes, offset - entry.first_offset)
     append(draft, cursor.topic, number, entry.source, 1 << record_at(entry, offset), key_hash, mark)
@@ -244,8 +248,8 @@ def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claim
             next_offset=queue.first_offset,
             lease_last=first_token(jumps.rising_ms(draft)),
             ordered_by_key=queue.ordered_by_key,
-            epochs=kept_epochs(draft, cursor_id),
         )
+        cursor = with_kept_epochs(draft, cursor_id, cursor)
         state = OffsetState(has_offset=False)
     elif excludes_offsets(cursor):
         return Rejection.CONSUMER_KIND_CONFLICT

@@ -21,16 +21,16 @@ from tallymq.txn.consumption import growth, unhandled
 from tallymq.txn.consumption.dead_letter import record_at, reduce
 from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.consumption.in_flight import entries_at, is_for, spanned_bits, spanning, unfinished_bits
-from tallymq.txn.consumption.replay_epoch import epoch_at
-from tallymq.txn.messages import hold_queue
-from tallymq.txn.messages.queue import append
+from tallymq.txn.consumption.replay_epoch import delivery_epoch
+from tallymq.txn.messages import hold_queue, placement
+from tallymq.txn.messages.queue import append, load
 from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import DiscardDeadLetters, Redeliver, RedriveDeadLetters
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import DeadLettersRemoved, Redelivered, Rejection
 from tallymq.txn.model.state import CursorState, DeadState, QueueEntry, QueueState, Redrive
-from tallymq.txn.model.types import REAPPLY_MARKS_VERSION
+from tallymq.txn.model.types import REAPPLY_MARKS_VERSION, REDRIVE_DISTANCES_VERSION
 
 REPAIR_HELD = "repair held"
 """The start of a dead letter's reason if the consumer stopped a repair because its handler would send something twice.
@@ -172,9 +172,15 @@ def _append_again(
 
     With `marks_reapplied`, an offset that a reset has reapplied gets a repair mark, so it stays a repair.
     """
-    earlier = 0 if entry.redrive is None else entry.redrive.replay_epoch
-    for epoch, members in groupby(named, lambda offset: epoch_at(cursor.epochs, offset) or earlier):
-        offsets = list(members)
+    has_distances = draft.machine_version() >= REDRIVE_DISTANCES_VERSION
+
+    def run_of(numbered: tuple[int, int]) -> tuple[int, int]:
+        # The messages of a new entry share an epoch and a distance, so their offsets must have no gap.
+        index, offset = numbered
+        return delivery_epoch(cursor, offset, entry.redrive), offset - index if has_distances else 0
+
+    for (epoch, _), members in groupby(enumerate(named), run_of):
+        offsets = [offset for _, offset in members]
         records = bits.of([record_at(entry, offset) for offset in offsets])
         packed = b"" if hashes is None else hold_queue.pack([hashes[offset] for offset in offsets])
         marked = replace(mark, replay_epoch=epoch)
@@ -182,6 +188,12 @@ def _append_again(
         is_reapplied = epoch > (0 if entry.redrive is None else entry.visible_ms)
         if marks_reapplied and is_reapplied:
             marked = replace(marked, repair_ms=mark.repair_ms or entry.visible_ms)
+        queue = load(draft, command.topic, command.queue)
+        # After growth a key may belong to another queue, where the old offset means nothing.
+        stays = placement.parts_of(queue, command.queue, entry.source, records, packed).keys() == {command.queue}
+        if has_distances and stays:
+            original_offset = offsets[0] - (0 if entry.redrive is None else entry.redrive.distance)
+            marked = replace(marked, distance=queue.next_offset - original_offset)
         append(draft, command.topic, command.queue, entry.source, records, packed, marked)
 
 

@@ -3,6 +3,10 @@
 An inbox applies a message once per replay epoch. An epoch belongs to a range of offsets, not to the cursor. So a
 message has the same epoch in every later delivery, and an ordinary reset, even to an earlier offset, applies nothing
 twice.
+
+A redriven message has several offsets, and an inbox would apply it under each of their epochs. An epoch without a bound
+covers all offsets from its start on, so also the later ones of a message. A bounded epoch may cover only some, so it is
+kept apart, and goes by the offset at which a message first stood.
 """
 
 from __future__ import annotations
@@ -15,70 +19,90 @@ from msgspec.structs import replace
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import LeasedSpan
-from tallymq.txn.model.state import KeptEpochs, QueueState
+from tallymq.txn.model.state import CursorState, KeptEpochs, QueueState, Redrive
 
 Epochs = tuple[tuple[int, int], ...]
 """Ascending steps of (first offset, epoch). In ((10, 7), (20, 0)), offsets 10 to 19 have epoch 7, and all others 0."""
 
 STEPS_MAX = 64
-"""The most (offset, epoch) pairs per cursor. Beyond that, the lowest offsets return to their original epoch, 0."""
+"""The most (offset, epoch) pairs in one list. Beyond that, the lowest offsets return to their original epoch, 0."""
 
 
-def with_epoch(epochs: Epochs, queue: QueueState, offset: int, epoch: int, until_offset: int = 0) -> Epochs:
-    """Return `epochs` with a new epoch from `offset` up to `until_offset`, or else the present end of the queue."""
+def with_epoch(cursor: CursorState, queue: QueueState, offset: int, epoch: int, until_offset: int) -> CursorState:
+    """Return `cursor` with a new epoch from `offset` up to `until_offset`, or else the present end of the queue."""
     end_offset = min(until_offset or queue.next_offset, queue.next_offset)
     if offset >= end_offset:
-        return epochs
-    steps = [(first, earlier) for first, earlier in epochs if first < offset]
-    steps.append((offset, epoch))
-    if end_offset < queue.next_offset:
-        # The later messages keep the epochs under which an inbox knows them.
-        steps.append((end_offset, epoch_at(epochs, end_offset)))
-        steps += [(first, earlier) for first, earlier in epochs if first > end_offset]
-    else:
-        steps.append((end_offset, 0))
+        return cursor
+    if until_offset:
+        # The steps of trimmed messages stay, because their redriven copies may not be trimmed.
+        steps = _with_step(cursor.bounded_epochs, offset, end_offset, epoch)
+        return replace(cursor, bounded_epochs=steps[-STEPS_MAX:])
+    steps = (*(step for step in cursor.epochs if step[0] < offset), (offset, epoch), (end_offset, 0))
     # A step ends where the next begins. Drop those whose messages have all been trimmed.
     trimmed_count = sum(end <= queue.first_offset for end, _ in steps[1:])
-    del steps[:trimmed_count]
-    return tuple(steps[-STEPS_MAX:])
+    return replace(cursor, epochs=steps[trimmed_count:][-STEPS_MAX:])
 
 
-def keep_epochs(draft: Draft, cursor_id: bytes, epochs: Epochs, queue: QueueState) -> None:
+def _with_step(epochs: Epochs, offset: int, end_offset: int, epoch: int) -> Epochs:
+    """Give the offsets [offset, end_offset) an epoch. The others keep the epochs under which an inbox knows them."""
+    before = [(first, earlier) for first, earlier in epochs if first < offset]
+    after = [(first, earlier) for first, earlier in epochs if first > end_offset]
+    return (*before, (offset, epoch), (end_offset, _epoch_at(epochs, end_offset)), *after)
+
+
+def keep_epochs(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState) -> None:
     """Store the epochs of a cursor that is removed, unless all their messages have been trimmed.
 
     An inbox may know a message only under its epoch, and would apply it again if a later cursor delivered it without.
     """
-    if not epochs:
+    if not cursor.epochs and not cursor.bounded_epochs:
         return
-    end_offset, _ = epochs[-1]
+    end_offset = max(first for first, _ in cursor.epochs + cursor.bounded_epochs)
+    if cursor.bounded_epochs:
+        end_offset = max(end_offset, queue.redriven_until)
     if end_offset > queue.first_offset:
-        draft.put(keys.kept_epochs_key(cursor_id), KeptEpochs(epochs))
+        draft.put(keys.kept_epochs_key(cursor_id), KeptEpochs(cursor.epochs, cursor.bounded_epochs))
     else:
         draft.delete(keys.kept_epochs_key(cursor_id))
 
 
-def kept_epochs(draft: Draft, cursor_id: bytes) -> Epochs:
-    """Return the epochs that a new cursor begins with."""
+def with_kept_epochs(draft: Draft, cursor_id: bytes, cursor: CursorState) -> CursorState:
+    """Return a new cursor with the epochs that it begins with."""
     kept = draft.get(keys.kept_epochs_key(cursor_id), KeptEpochs)
-    return () if kept is None else kept.epochs
+    return cursor if kept is None else replace(cursor, epochs=kept.epochs, bounded_epochs=kept.bounded_epochs)
 
 
-def epoch_at(epochs: Epochs, offset: int) -> int:
-    """Return the epoch of an offset."""
+def delivery_epoch(cursor: CursorState, offset: int, redrive: Redrive | None) -> int:
+    """Return the epoch with which an offset is delivered. `redrive` is the mark of its queue entry."""
+    carried = 0 if redrive is None else redrive.replay_epoch
+    if not cursor.epochs and not cursor.bounded_epochs:
+        return carried
+    # An epoch is the time of its reset, so the latest reset wins.
+    bounded = _epoch_at(cursor.bounded_epochs, offset - _distance(redrive))
+    return max(_epoch_at(cursor.epochs, offset) or carried, bounded)
+
+
+def _epoch_at(epochs: Epochs, offset: int) -> int:
     return next((epoch for first, epoch in reversed(epochs) if first <= offset), 0)
 
 
-def by_epoch(epochs: Epochs, spans: list[LeasedSpan]) -> Iterator[LeasedSpan]:
-    """Yield the spans with their epochs, split where the epoch changes."""
+def _distance(redrive: Redrive | None) -> int:
+    return 0 if redrive is None else redrive.distance
+
+
+def by_epoch(cursor: CursorState, spans: list[LeasedSpan]) -> Iterator[LeasedSpan]:
+    """Yield the spans with their epochs, split where the epoch may change."""
     for span in spans:
         first = span.first_offset
         end = span.first_offset + span.count
-        changes = [offset for offset, _ in epochs if first < offset < end]
+        steps = {offset for offset, _ in cursor.epochs}
+        steps.update(offset + _distance(span.redrive) for offset, _ in cursor.bounded_epochs)
+        changes = sorted(offset for offset in steps if first < offset < end)
         for low, high in pairwise([first, *changes, end]):
             yield replace(
                 span,
                 first_offset=low,
                 count=high - low,
                 selected=bits.pick(span.selected, low - first, high - low),
-                replay_epoch=epoch_at(epochs, low) or span.replay_epoch,
+                replay_epoch=delivery_epoch(cursor, low, span.redrive),
             )

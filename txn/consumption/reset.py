@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tallymq.txn.consumption import dead_letter, departure, growth, key_lock, provisional, removal, unhandled
 from tallymq.txn.consumption.group import predates, present
 from tallymq.txn.consumption.in_flight import has_in_flight, watermark_of
-from tallymq.txn.consumption.replay_epoch import kept_epochs, with_epoch
+from tallymq.txn.consumption.replay_epoch import with_epoch, with_kept_epochs
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import CopyPosition, ResetQueue
@@ -49,8 +49,8 @@ def find_move(draft: Draft, command: ResetQueue | CopyPosition) -> Move | Done |
     cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
     old = provisional.position(draft, cursor_id)
     if old is None:
-        epochs = kept_epochs(draft, cursor_id)
-        old = CursorState(command.group, command.topic, 0, ordered_by_key=queue.ordered_by_key, epochs=epochs)
+        old = CursorState(command.group, command.topic, 0, ordered_by_key=queue.ordered_by_key)
+        old = with_kept_epochs(draft, cursor_id, old)
     if old.is_departing:
         return Rejection.GROUP_DELETING
     if old.reset_ms >= command.reset_ms:
@@ -65,9 +65,8 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
         return move
     queue, cursor_id, old = move
     offset = min(max(command.offset, queue.first_offset), queue.next_offset)
-    epochs = old.epochs
     if command.reapply:
-        epochs = with_epoch(epochs, queue, offset, command.reset_ms, command.until_offset)
+        old = with_epoch(old, queue, offset, command.reset_ms, command.until_offset)
     token = max(old.lease_last, key_lock.first_token(jumps.rising_ms(draft)))
     if has_in_flight(old) or old.clearing_from:
         clearing_from = keys.in_flight_key(cursor_id, 0)
@@ -86,7 +85,6 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
         reset_ms=command.reset_ms,
         lease_at_reset=token,
         clearing_from=clearing_from,
-        epochs=epochs,
         unhandled=unhandled.after_reset(old.unhandled, watermark_of(draft, cursor_id, old), offset),
     )
     _clear(draft, cursor_id, cursor, max(command.limit, 1))

@@ -50,6 +50,7 @@ def copy_position(draft: Draft, command: CopyPosition) -> Done | Rejection:
         lease_at_reset=token,
         reset_ms=command.reset_ms,
         epochs=source.epochs or old.epochs,
+        bounded_epochs=source.bounded_epochs or old.bounded_epochs,
         # The group's inbox has no rows for what the other group has handled, and a repair must not bring them.
         unhandled=unhandled.added((), [(0, source.next_offset)]),
         offsets=source.offsets and OffsetState(has_offset=True, reset_ms=command.reset_ms),

@@ -255,6 +255,8 @@ class Redrive(Struct, frozen=True):
 
     If `repair_ms` is set, the entry is a repair: the group had already finished the messages, which first became
     visible at `repair_ms`. The state machine only passes `repair_ms` and `skip_held` on to consumers.
+
+    If `distance` is set, each message of the entry first stood that many offsets earlier in this queue.
     """
 
     group_number: int
@@ -264,6 +266,7 @@ class Redrive(Struct, frozen=True):
     visible_ms: int = 0
     repair_ms: int = 0
     skip_held: bool = False
+    distance: int = 0
 
 
 class QueueEntry(Struct, frozen=True):
@@ -538,12 +541,15 @@ class CursorState(Struct, frozen=True):
     """The group has left the topic. The cursor goes once its state is cleared; see `consumption.departure`."""
     inherited: tuple[tuple[int, int], ...] = ()
     """Pairs of a group number and an offset: what was redriven for that group below the offset is also for this one."""
+    bounded_epochs: tuple[tuple[int, int], ...] = ()
+    """Like `epochs`, for the resets that have reapplied only a range; see `consumption.replay_epoch`."""
 
 
 class KeptEpochs(Struct, frozen=True):
-    """The `CursorState.epochs` of a group that has left the topic, for the cursor that it gets if it returns."""
+    """The replay epochs of a group that has left the topic, for the cursor that it gets if it returns."""
 
     epochs: tuple[tuple[int, int], ...]
+    bounded_epochs: tuple[tuple[int, int], ...] = ()
 
 
 WAITS_FOR_KEY = 0

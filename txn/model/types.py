@@ -38,7 +38,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 20: a group stores who set its filter, and a deleted group leaves the mirrors that follow it. A group can start
   where another stands, and a replay epoch can end before the queue does. A topic stores when it was created and
   whether its retention is explicit, and a mirror's copy whether it was published outside a transaction.
-  A reapplied message stays a repair when it is redriven.
+  A reapplied message stays a repair when it is redriven, and a redriven message stores where it first stood.
 """
 MACHINE_VERSION_MIN = 19
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -59,6 +59,7 @@ DEPARTURES_VERSION = 19
 FILTER_SETTERS_VERSION = 20
 GROUP_STARTS_VERSION = 20
 REAPPLY_MARKS_VERSION = 20
+REDRIVE_DISTANCES_VERSION = 20
 CREATION_TIMES_VERSION = 20
 UNREAD_VERSION = 20
 

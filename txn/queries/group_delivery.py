@@ -15,7 +15,7 @@ from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter, is_paused
 from tallymq.txn.consumption.in_flight import Spanning, has_in_flight, overlapping, spanning
 from tallymq.txn.consumption.offsets import attempts_before
-from tallymq.txn.consumption.replay_epoch import epoch_at
+from tallymq.txn.consumption.replay_epoch import delivery_epoch
 from tallymq.txn.consumption.retry import REFUND_DUE_MS
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import GroupDelivery
@@ -49,8 +49,7 @@ class Position:
             cursors = [(start, CursorState(name, self._topic, 0)) for name in islice(self._names_of(only), 1)]
         for key, cursor in cursors:
             if not isinstance(group := present(self._draft, cursor.group), Rejection):
-                redrive = self._entry.redrive
-                epoch = epoch_at(cursor.epochs, self._offset) or (redrive.replay_epoch if redrive else 0)
+                epoch = delivery_epoch(cursor, self._offset, self._entry.redrive)
                 status = self._status(key[keys.AFTER_PREFIX], cursor, group)
                 found.append(replace(status, replay_epoch=epoch, paused=is_paused(group, self._topic)))
         return found

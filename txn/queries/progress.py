@@ -10,7 +10,7 @@ from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter
 from tallymq.txn.consumption.in_flight import entries_at, is_for, unfinished_bits, watermark_of
 from tallymq.txn.consumption.redrive import dead_bits
-from tallymq.txn.consumption.replay_epoch import epoch_at
+from tallymq.txn.consumption.replay_epoch import delivery_epoch
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import reading
@@ -62,8 +62,7 @@ class Progress:
 
     def epoch(self, entry: QueueEntry, offset: int) -> int:
         """Return the replay epoch with which an offset is delivered."""
-        current = epoch_at(self.cursor.epochs, offset) if self.cursor.epochs else 0
-        return current or (0 if entry.redrive is None else entry.redrive.replay_epoch)
+        return delivery_epoch(self.cursor, offset, entry.redrive)
 
 
 def progress(view: View, group: str, topic: str, topic_id: int, number: int) -> Progress | Rejection:

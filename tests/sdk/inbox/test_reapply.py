@@ -138,3 +138,37 @@ def test_a_bound_that_makes_no_sense_is_refused(tally, reapply, options):
     tally.admin.create_group("b")
     with pytest.raises(OutOfRange, match="until"):
         reapply(**options)
+
+
+@pytest.mark.parametrize("redrives", [1, 2])
+def test_a_bounded_range_covers_a_redriven_message_by_where_it_first_stood(tally, memory_broker, reapply, redrives):
+    applied = []
+    failures_left = {"before": 1, "inside": redrives}
+    tally.admin.create_topic("orders", queues=1)
+
+    @tally.consumer("orders", group="b", concurrency=1)
+    def record(message, _db):
+        if failures_left[message.text()]:
+            failures_left[message.text()] -= 1
+            raise Reject("a bug")
+        applied.append(message.text())
+
+    def redrive():
+        memory_broker.wait_until_idle(WAIT_S)
+        tally.admin.redrive_dead_letters("b", "orders")
+
+    tally.start()
+    tally.publish("orders", "before")
+    redrive()
+    memory_broker.wait_until_idle(WAIT_S)
+    # Offset 1 is the copy of "before", and "inside" gets offset 2.
+    tally.publish("orders", "inside")
+    for _ in range(redrives - 1):
+        redrive()
+    memory_broker.wait_until_idle(WAIT_S)
+    tally.admin.update_group("b", paused=True)
+    redrive()
+    reapply(to=None, offset=1, until_offset=3)
+    tally.admin.update_group("b", paused=False)
+    memory_broker.wait_until_idle(WAIT_S)
+    assert applied == ["before", "inside"]

@@ -1,6 +1,7 @@
 """A group leaves a topic once, keeps its other topics, and can return without stale tokens or doubled effects."""
 
 import pytest
+from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.group_options import hold_command
 from tallymq.service.core.consume.groups import put_group
@@ -134,6 +135,13 @@ def test_a_returning_group_gets_higher_fencing_tokens_even_after_the_time_steppe
     queue.do(c.StepTime(queue.now_ms + 60_001, queue.now_ms))
     leave(queue)
     assert queue.lease()[0].lease > old.lease
+
+
+def test_a_returning_group_keeps_a_bounded_epoch(queue):
+    queue.publish(1, 2)
+    queue.do(replace(reset_to_start(77, reapply=True), until_offset=1))
+    leave(queue)
+    assert epochs_of_lease(queue) == [77, 0]
 
 
 @pytest.mark.parametrize("first", ["lease", "reset", "offset"])

@@ -48,3 +48,14 @@ def test_a_redrive_marks_only_reapplied_messages_and_only_once_every_replica_wou
     queue.do(RedriveDeadLetters("g", "t", 1, 0, (0, 1), key_hashes=(), redrive_id=1))
     spans = queue.do(Lease("g", "t", 0, 1, 10, 1_000, 1_000, False)).spans
     assert [bool(each.redrive.repair_ms) for each in spans] == [False, version == REAPPLY_MARKS_VERSION]
+
+
+def test_a_bounded_epoch_finds_the_copies_of_a_batch_that_was_redriven_with_a_gap(one_queue):
+    queue = one_queue()
+    queue.publish(1, 2, 3, 4)
+    queue.do(NegativeAcknowledge("g", tuple(queue.lease().values()), 0, "no", True))
+    queue.do(RedriveDeadLetters("g", "t", 1, 0, (0, 2, 3), key_hashes=(), redrive_id=1))
+    queue.do(ResetQueue("g", 0, "t", 1, 0, 2, 77, True, LIMIT, until_offset=3))
+    spans = queue.do(Lease("g", "t", 0, 1, 10, 1_000, 1_000, False)).spans
+    # The messages 2 and 3, and then the copies of 0, 2 and 3.
+    assert [span.replay_epoch for span in spans for _ in range(span.count)] == [77, 0, 0, 77, 0]
