@@ -21,7 +21,8 @@ async def _list(visit: Visit) -> View:
 async def _ask(visit: Visit) -> Prompt:
     filters = visit.kept(*_FILTERS)
     chosen = ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in filters.items() if value)
-    found = await visit.admin.list_connections(pb.ListConnectionsRequest(limit=ROWS, **filters), visit.principal)
+    request = pb.ListConnectionsRequest(after=b"", limit=ROWS, **filters)
+    found = await visit.admin.list_connections(request, visit.principal)
     at_least = "at least " if found.next or found.missing_servers else ""
     plan = [
         f"Close the connections with {chosen or 'no filter'}: {at_least}{len(found.connections):,} now.",
