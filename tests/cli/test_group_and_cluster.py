@@ -42,7 +42,7 @@ def test_a_rate_per_minute_is_shown_as_given_and_fails_if_it_was_ignored(tallymq
     assert " 20/m\n" in tallymq("group", "update", "reports", "--max-rate", "20/m").out
     group.options.ClearField("max_rate_per_hour")
     server.will("UpdateGroup", admin.UpdateGroupReply(group=group))
-    assert "its limit is 1/s" in tallymq("group", "update", "reports", "--max-rate", "20/m").err
+    assert "rounded its limit to 1/s" in tallymq("group", "update", "reports", "--max-rate", "20/m").err
 
 
 def test_group_show_prints_the_lag(tallymq: Tallymq, server: Canned) -> None:

@@ -46,8 +46,8 @@ OTHER_REASONS = {
 def test_each_scenario_names_a_rule_and_each_rule_has_a_scenario():
     titles = {"writing-a-client", "sending", "answering-checks", "receiving"}
     titles |= {"early-ends", "the-process", "mysql-and-sqlite"}
-    # The production level tests this one.
-    titles.add("blocked-messages")
+    # The production level tests these.
+    titles |= {"blocked-messages", "one-database-for-a-group"}
     assert {scenario.rule for scenario in SCENARIOS} == anchors(ROOT / RULES) - titles
 
 

@@ -214,7 +214,8 @@ def test_a_mysql_example_uses_the_password_of_its_url(request, tmp_path, name):
 
 def test_every_example_is_run() -> None:
     others = {"typed_bodies", "devices", "filters", "operate", "orders", "pull", "publish_once", "sagas", "traced"}
-    assert {path.stem for path in (EXAMPLES / "python").glob("*.py")} == {*DRIVERS, *others, "periodic", "recipes"}
+    others |= {"periodic", "recipes", "saga_payment"}
+    assert {path.stem for path in (EXAMPLES / "python").glob("*.py")} == {*DRIVERS, *others}
 
 
 @pytest.mark.long
