@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tallymq import AsyncTally, Message
-from tallymq._consume import leases
+from tallymq._consume import buffer, leases
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 from tests.support.sdk.fake_nodes import serving
 from tests.support.waiting import until
@@ -127,6 +127,7 @@ class NodeWithKeys(Node):
 @pytest.mark.long
 async def test_a_keys_failure_is_not_cleared_by_another_shard(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leases, "GIVE_UP_S", 3_600.0)
+    monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 3_600.0)  # Otherwise the waiting messages would be released.
     node = NodeWithKeys(each=0)
     handled: list[bytes] = []
     async with (

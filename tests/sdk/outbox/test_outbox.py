@@ -237,8 +237,8 @@ async def test_shipping_waits_for_no_open_transaction(database: Database, backgr
         await background_sql.run(lambda dialect: legacy_rows.delete(dialect, "bank", [name]))
         stack.commit(connection)
     left = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "a"))
-    assert (left is not None) == database.waits
-    assert left is None or (len(left.shipped), len(left.rows)) == (0, len(messages))
+    assert list(left.shipped) == []
+    assert len(left.rows) == (len(messages) if database.waits else 0)
 
 
 async def test_deleting_many_transactions_waits_for_no_open_one(
