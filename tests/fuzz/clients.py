@@ -11,10 +11,13 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
+from msgspec import msgpack
 
 from tallymq.proto import admin_pb2, broker_pb2, frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.batches import check_frame, describe_batch, hashes_of_keys
+from tallymq.proto.broker_logic.database_rivals import Database
 from tallymq.proto.broker_logic.decoding import batches_of
+from tallymq.proto.broker_logic.group_claims import Claim, GroupClaims, _Token
 from tallymq.proto.broker_logic.layout import _priorities_of
 from tallymq.proto.broker_logic.model import Handle
 from tallymq.service.core.errors import Refused
@@ -90,6 +93,27 @@ def token_seeds() -> list[bytes]:
     tokens = Tokens("cluster")
     made = tokens.transaction_id("bank", Handle(1, 2, 3, 4, 5, 6)), tokens.receipt("readers", "orders", 1, 2, 3)
     return [seed for token in made for seed in (token.encode(), urlsafe_b64decode(token + "==")[:-CHECKSUM_BYTES])]
+
+
+def read_claim_token(data: bytes) -> None:
+    """Answer a ClaimGroup call with this token. The reply's token must be accepted in turn."""
+    claims = GroupClaims()
+
+    def call(token: bytes) -> bytes:
+        claim = Claim(Database("postgresql", "copy", "1" * 32), token=token)
+        return claims.open("bank", "transfers", claim, 1_000, lambda: None).answer(1_000, has_timed_out=False).token
+
+    try:
+        token = call(data)
+    except Refused:
+        return
+    call(token)
+
+
+def claim_token_seeds() -> list[bytes]:
+    """A token with every field."""
+    senior = Database("postgresql", "bank", "2" * 32)
+    return [msgpack.encode(_Token(epoch=1, round=2, problem_crc=3, rank_ms=4, senior=senior, senior_rank_ms=5))]
 
 
 def read_layout(data: bytes) -> None:

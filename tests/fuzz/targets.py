@@ -33,6 +33,7 @@ TARGETS: dict[str, Target] = {
     "details": Target(joining.read_details, joining.details_seeds, 1024),
     "request": Target(clients.read_request, clients.request_seeds),
     "receipt": Target(clients.read_tokens, clients.token_seeds, 600),
+    "claim-token": Target(clients.read_claim_token, clients.claim_token_seeds, 512),
     "layout": Target(clients.read_layout, clients.layout_seeds, 512),
     "batches": Target(clients.read_batches, clients.batch_seeds),
     "filter": Target(filters.read_filter, filters.filter_seeds),

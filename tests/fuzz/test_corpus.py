@@ -17,6 +17,8 @@ GROWTH_KIB_MAX = 256 * 1024
 FOUND: dict[str, list[bytes]] = {
     # A well-formed hard state record whose vote is not valid UTF-8, in the target's input format.
     "log-records": [b"\x05\x00\x01\x00\x06no\xe4e-1"],
+    # An unknown field that is nested too deeply for msgspec.
+    "claim-token": [b"\x81\xa1x" + b"\x91" * 100_000],
     # A checkpoint in segment 2**32 - 1. Listing the missing segments used all memory.
     "store": [b"\0" + struct.pack("<IQQQIQQI", 1, 2**32 - 1, 0, 1, 0, 0, 0, 0)],
 }

@@ -28,6 +28,7 @@ WITHOUT = {
     "tallymq.proto.broker_logic.unfinished.Lister._row",
     "tallymq.service.core.admin.transactions.handlers._matches",
     "tallymq.service.core.admin.transactions.key_search._matches",
+    "tallymq.service.core.queries.transaction_queries._part",
     "tallymq.service.core.simple.records.received_messages",
     "tallymq.service.core.simple.transactions.TransactionReader._whole",
     "tallymq.service.core.simple.transactions.TransactionReader.undecided",
