@@ -6,12 +6,14 @@ Bit sets of records are sent as bytes, because a 16,384-bit number has more digi
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.model import Transaction
 from tallymq.proto.messaging_pb2 import RecordBatch
+from tallymq.raftlog.errors import BodyDamaged
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard, read_if_kept
@@ -107,7 +109,11 @@ def parts(shard: Shard, places: list[tuple[int, int, int]], bytes_max: int) -> l
 def _part(shard: Shard, half: HalfInfo, record: int, *, reads_keys: bool) -> Part:
     transaction = Transaction(shard.number, half, record)
     is_alone = half.role is Role.ALONE
-    body = read_if_kept(shard, half.reference) if reads_keys else b""
+    body = b""
+    if reads_keys:
+        # An operator must still find and decide a transaction whose bytes are damaged.
+        with suppress(BodyDamaged):
+            body = read_if_kept(shard, half.reference)
     records = RecordBatch.FromString(body).records
     keys = dict[bytes, None]()
     for each in records[record : record + 1] if is_alone else records:
