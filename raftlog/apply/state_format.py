@@ -20,7 +20,8 @@ in every later format without change, so no data is migrated.
 - 15: postponed messages and hourly rates (version 17). An older version would lose the timers, and exceed the rates.
 - 16: the turn of new messages (version 18). An older version would lease other messages than the other replicas.
 - 17: groups that have left a topic (version 19). An older version would keep their cursors, and lose their epochs.
-- 18: the setters of filters (version 20). An older version would lose them, and apply a consumer's filter to all.
+- 18: the setters of filters, inherited redrives and bounded replay epochs (version 20). An older version would lose
+  them. It would then apply a consumer's filter to all, and deliver other messages than the other replicas.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery keeps it, or raises it to 9 or
 12; see `txn.epochs.begin`.

@@ -65,17 +65,17 @@ class TopicChange(NamedTuple):
 
     def warnings(self) -> list[str]:
         """Return the effects that the changed values do not suggest."""
-        warnings = []
+        effects = []
         if self.ends_default_retention and not self.shortens_retention:
-            warnings.append(ENDS_DEFAULT_RETENTION)
+            effects.append(ENDS_DEFAULT_RETENTION)
         if set(self.new.queue_shards) - set(self.old.queue_shards):
-            warnings.append(f"Some of the new queues are on shards that the topic did not use. {FIXED_SENDERS}")
+            effects.append(f"Some of the new queues are on shards that the topic did not use. {FIXED_SENDERS}")
         if self.new.retention_bytes and not self.old.retention_bytes and not self.new.is_ordered:
-            warnings.append(
+            effects.append(
                 "With more than three nodes, running Python and Go senders keep messages without a key to a few "
                 "queues, which then reach the size limit early. Restart those senders after the change."
             )
-        return warnings
+        return effects
 
     def expired_text(self, count: int) -> str:
         """Return the sentence for the `count` messages that are older than the new retention."""

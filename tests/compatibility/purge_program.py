@@ -1,10 +1,22 @@
 """Run with any release from 0.5.0 on: print the results and the state after each entry around a delayed purge."""
 
+from msgspec import msgpack
+
 from tallymq.txn.model import commands as c
 from tallymq.txn.model.types import Batch, Identity
 from tests.support.view import Shard
 
 DAY_MS = 86_400_000
+
+
+def without_unused_fields(value):
+    """Drop the empty fields at the end of each struct, which is where later releases add theirs."""
+    if not isinstance(value, list):
+        return value
+    fields = [without_unused_fields(field) for field in value]
+    while fields and not fields[-1]:
+        fields.pop()
+    return fields
 
 
 def history(version: int) -> list[str]:
@@ -24,7 +36,9 @@ def history(version: int) -> list[str]:
         c.CancelDelayed(message_id),
     ):
         shard.now_ms += DAY_MS if isinstance(command, c.Expire) else 1
-        lines.append(f"{shard.do(command)} {list(shard.view.items())}")
+        result = shard.do(command)
+        state = [(key, value and without_unused_fields(msgpack.decode(value))) for key, value in shard.view.items()]
+        lines.append(f"{result} {state}")
     return lines
 
 

@@ -16,7 +16,7 @@ def release(tmp_path_factory):
 
 
 @pytest.mark.long
-def test_both_releases_store_the_same_bytes_under_version_15(release):
+def test_both_releases_store_the_same_state_under_version_15(release):
     with_helpers = release | {"PYTHONPATH": f"{release['PYTHONPATH']}{os.pathsep}{ROOT}"}
     released = run_python(with_helpers, purge_program.__file__)
     assert "repeated=True" in released

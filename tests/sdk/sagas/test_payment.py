@@ -1,5 +1,6 @@
 """With the guide's recipe for a payment provider, a card stays charged exactly if its order is paid."""
 
+import os
 import runpy
 import signal
 import sqlite3
@@ -41,7 +42,8 @@ def test_the_example_refunds_a_charge_whose_answers_are_lost(tmp_path, capsys):
 @contextmanager
 def billing(url, folder, fatal_call=""):
     arguments = [url, f"sqlite:///{folder}/billing.db", str(folder / "provider.db"), fatal_call]
-    with subprocess.Popen([sys.executable, "-m", "tests.sdk.sagas.billing_program", *arguments], cwd=ROOT) as process:
+    command = [sys.executable, "-m", "tests.sdk.sagas.billing_program", *arguments]
+    with subprocess.Popen(command, env=os.environ | {"PYTHONPATH": str(ROOT)}) as process:
         try:
             yield process
         finally:
