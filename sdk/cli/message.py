@@ -104,6 +104,7 @@ def publish(
     """Publish a message to TOPIC. The body is BODY, a file, or standard input.
 
     With --lines, each line that is not blank is a message. All go to one queue, in order, as the lines arrive.
+    Under a rate limit or overload, the command slows down.
     """
     if body is not None and (lines or file is not None):
         raise click.UsageError(f"Give the body as BODY or with {'--lines' if lines else '--file'}, not both.")

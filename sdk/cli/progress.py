@@ -19,39 +19,44 @@ _Item = TypeVar("_Item")
 
 
 class ProgressBar:
-    """Redraws one line."""
+    """Redraws one line on a terminal. Elsewhere, only work with a `title` leaves lines."""
 
-    def __init__(self, printer: Printer) -> None:
-        self._err = printer.err
+    def __init__(self, printer: Printer, title: str = "") -> None:
+        self._printer = printer
+        self._title = title
+        self._is_terminal = printer.err.isatty()
         self._drawn_s = 0.0
+        self._line_due_s = time.monotonic() + FIRST_LINE_S
 
-    def advance(self, done: int, total: int, more: str = "") -> None:
-        """Show how much is done."""
-        if self._err.isatty() and time.monotonic() >= self._drawn_s + REDRAW_S:
-            self._drawn_s = time.monotonic()
-            bar = "#" * (BAR_WIDTH * done // max(total, 1))
-            print(f"\r[{bar:<{BAR_WIDTH}}] {done:,} of {total:,}{more}", end="", file=self._err, flush=True)
+    def advance(self, done: int, total: int | None = None, more: str = "") -> None:
+        """Show how much is done. Without a `total`, there is only the count."""
+        now_s = time.monotonic()
+        count = f"{done:,}" if total is None else f"{done:,} of {total:,}"
+        if not self._is_terminal:
+            if self._title and now_s >= self._line_due_s:
+                self._line_due_s = now_s + NEXT_LINE_S
+                self._printer.say(f"{self._title}: {count} done.")
+        elif now_s >= self._drawn_s + REDRAW_S:
+            self._drawn_s = now_s
+            bar = "" if total is None else f"[{'#' * (BAR_WIDTH * min(done, total) // max(total, 1)):<{BAR_WIDTH}}] "
+            line = f"{bar}{count}{more}  {self._title}".rstrip()
+            print(f"\r{line}", end="", file=self._printer.err, flush=True)
 
     def close(self) -> None:
         """Erase the bar."""
         if self._drawn_s:
             self._drawn_s = 0.0
-            print("\r\x1b[K", end="", file=self._err, flush=True)
+            print("\r\x1b[K", end="", file=self._printer.err, flush=True)
 
 
 @contextmanager
 def tracking(printer: Printer, title: str, items: Collection[_Item]) -> Iterator[Iterator[_Item]]:
-    """Give an iterator over the items that shows how many are done, also if stderr is not a terminal."""
+    """Give an iterator over the items that shows how many are done."""
 
     def tracked(bar: ProgressBar) -> Iterator[_Item]:
-        line_due_s = time.monotonic() + FIRST_LINE_S
         for done, item in enumerate(items):
-            if printer.err.isatty():
-                bar.advance(done, len(items), f"  {title}")
-            elif time.monotonic() >= line_due_s:
-                line_due_s = time.monotonic() + NEXT_LINE_S
-                printer.say(f"{title}: {done:,} of {len(items):,} done.")
+            bar.advance(done, len(items))
             yield item
 
-    with closing(ProgressBar(printer)) as bar:
+    with closing(ProgressBar(printer, title)) as bar:
         yield tracked(bar)

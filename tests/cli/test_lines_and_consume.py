@@ -98,6 +98,47 @@ def test_a_failure_says_how_many_were_stored(publish: Publish, server: Canned, a
     assert ("The next 476 may have been stored" in failed.error["message"]) == bool(in_doubt)
 
 
+@pytest.mark.parametrize(
+    ("name", "detail", "stored"),
+    [
+        ("TOPIC_THROTTLED", "", 2),
+        ("LOAD_SHED", "", 2),
+        ("OVERLOADED", "", 2),
+        ("QUOTA_EXCEEDED", "tenant acme: 5 bytes/s", 2),
+        ("QUOTA_EXCEEDED", "tenant acme: 5 stored bytes", 0),
+        ("TOPIC_PAUSED", "", 0),
+    ],
+)
+def test_only_a_refusal_that_passes_by_itself_is_waited_for(
+    publish: Publish, server: Canned, name: str, detail: str, stored: int
+) -> None:
+    server.will("Route", route(4))
+    server.will("Publish", Refuse(name, detail=detail), STORED)
+    assert publish(numbers(2), "transfers", "--server", server.address).data["stored"] == stored
+
+
+def test_a_refused_batch_that_may_have_arrived_before_is_not_sent_again(publish: Publish, server: Canned) -> None:
+    server.will("Route", route(4))
+    server.will("Publish", STORED, Bare(grpc.StatusCode.UNAVAILABLE), Refuse("TOPIC_THROTTLED"), STORED)
+    failed = publish(numbers(1_030), "transfers", "--server", server.address)
+    assert (failed.data["stored"], failed.data["in_doubt"]) == (1_024, 6)
+
+
+def test_an_import_under_a_rate_limit_stores_each_line_once(
+    bare_cli: Tallymq, topic: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tallymq.cli.publish.BATCH_RECORDS_MAX", 150)
+    monkeypatch.setattr("tallymq.cli.progress.FIRST_LINE_S", 0)
+    (tmp_path / "lines").write_bytes(numbers(200))
+    bare_cli("topic", "update", topic, "--max-rate", "75")
+    imported = bare_cli("message", "publish", topic, "--lines", "--file", str(tmp_path / "lines"))
+    assert imported.code == 0
+    assert imported.err.count("Slowing down") == 1
+    assert "Publishing the lines: 150 done." in imported.err
+    stored = bare_cli("message", "tail", topic, "-n", "300").out
+    assert [int(line.split()[-1]) for line in stored.splitlines()] == [*range(200)]
+
+
 @pytest.mark.parametrize("size", [BATCH_BYTES_MAX - 5, 2 * BATCH_BYTES_MAX])
 def test_an_oversized_line_stops_after_those_before_it(publish: Publish, topic: str, size: int) -> None:
     failed = publish(b"1\n\n2\n" + b"x" * size + b"\n3\n", topic)
