@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from time import monotonic
+from typing import NamedTuple
 
 from msgspec import msgpack
 
@@ -20,6 +20,7 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.coalescing import BATCH_CALLS_MAX, Coalescer
+from tallymq.service.core.simple.errors import outcomes
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message
 from tallymq.service.core.simple.records import encode_records
 from tallymq.service.features.mqtt.calls import RETRY_S, from_any_host, on_store
@@ -30,10 +31,21 @@ from tallymq.txn.model.commands import RetainMqttMessage
 
 SHARED_MESSAGES_MAX, SHARED_SIZE_MAX = MESSAGES_MAX // BATCH_CALLS_MAX, 4 << 10
 """A call up to these limits shares its frame with those of other connections."""
+RETAINED_MESSAGES_MAX = 64
+"""The most retained messages of one call. Each is a proposal in the metadata shard, which all tenants share."""
 THROTTLED_S_MAX = 10.0
 """How long a message waits for a quota or an overload to pass. MQTT cannot ask a client to retry later."""
 _BOUNDED_HEADERS = frozenset((QOS, RETAIN, CLIENT_ID))
 _Call = Callable[[], Awaitable[object]]
+
+
+class _Copy(NamedTuple):
+    """A retained copy that is on its way, with the token of its reservation."""
+
+    command: RetainMqttMessage
+    size_max: int
+    """Also of the messages of its name that it supersedes in the same call, because the limits apply to each."""
+    token: int
 
 
 def check_publication(message: Publication) -> None:
@@ -55,11 +67,10 @@ class Publisher:
         self._sends = Coalescer(self._send)
 
     async def publish(self, principal: Principal, topic: str, messages: Sequence[Publication]) -> None:
-        """Store messages in order. A retained one must be alone."""
+        """Store messages in order. Either all are plain, or all are retained, or all delete a retained message."""
         if RETAIN in messages[0].headers:
-            (message,) = messages
-            send = partial(self._core.simple.send, principal, [_record(topic, message)])
-            await self._send_and_retain(principal, topic, message, send)
+            send = partial(self._core.simple.send, principal, [_record(topic, message) for message in messages])
+            await self._send_and_retain(principal, topic, messages, send)
         elif len(messages) <= SHARED_MESSAGES_MAX and sum([each.size for each in messages]) <= SHARED_SIZE_MAX:
             await self._sends.submit((from_any_host(principal), topic), messages)
         else:
@@ -79,34 +90,46 @@ class Publisher:
                     raise
 
         if RETAIN in message.headers:
-            await self._send_and_retain(principal, topic, message, send)
+            await self._send_and_retain(principal, topic, [message], send)
         else:
             await self._throttled(send)
 
-    async def _send_and_retain(self, principal: Principal, topic: str, message: Publication, send: _Call) -> None:
-        encoded, token = msgpack.encode(message) if message.payload else b"", secrets.randbits(63)
-        command = RetainMqttMessage(topic, message.name, encoded, 1_000 * (message.expiry_s or 0))
-        await self._throttled(partial(self._reserve_and_send, principal, command, token, send))
+    async def _send_and_retain(
+        self, principal: Principal, topic: str, messages: Sequence[Publication], send: _Call
+    ) -> None:
+        copies = _copies_of(topic, messages)
+        await self._throttled(partial(self._reserve_and_send, principal, copies, send))
+        # The names differ, so the order does not matter, and the commands can share a log entry.
+        results = await outcomes([self._confirm(principal, each) for each in copies])
         try:
-            await self._throttled(partial(on_store, self._core, MqttStore.confirm_retained, principal, command, token))
+            _raise_first(results)
         except Refused as refused:
             # The topic has the message, so the client must not be told that nothing happened.
             raise Refused(Error.OUTCOME_UNKNOWN, f"the message was not retained: {refused.name}") from refused
 
-    async def _reserve_and_send(
-        self, principal: Principal, command: RetainMqttMessage, token: int, send: _Call
-    ) -> None:
-        topic = command.topic
-        size = len(command.message)
-        is_full = await on_store(self._core, MqttStore.reserve_retained, principal, topic, command.name, size, token)
+    async def _reserve_and_send(self, principal: Principal, copies: list[_Copy], send: _Call) -> None:
+        results = await outcomes([self._reserve(principal, each) for each in copies])
         try:
+            _raise_first(results)
+            is_full = any(results)
             # A deletion always passes. Beyond the quota, it goes without its empty message.
-            if size or not is_full:
+            if copies[0].size_max or not is_full:
                 await send()
         except Refused:
-            with suppress(Refused):
-                await on_store(self._core, MqttStore.cancel_retained, principal, topic, token)
+            reserved = [each for each, result in zip(copies, results, strict=True) if not isinstance(result, Refused)]
+            await outcomes([self._cancel(principal, each) for each in reserved])
             raise
+
+    async def _reserve(self, principal: Principal, copy: _Copy) -> bool:
+        topic, name = copy.command.topic, copy.command.name
+        return await on_store(self._core, MqttStore.reserve_retained, principal, topic, name, copy.size_max, copy.token)
+
+    async def _confirm(self, principal: Principal, copy: _Copy) -> None:
+        confirm = partial(on_store, self._core, MqttStore.confirm_retained, principal, copy.command, copy.token)
+        await self._throttled(confirm)
+
+    async def _cancel(self, principal: Principal, copy: _Copy) -> None:
+        await on_store(self._core, MqttStore.cancel_retained, principal, copy.command.topic, copy.token)
 
     async def _send(self, target: tuple[Principal, str], calls: list[Sequence[Publication]]) -> None:
         principal, topic = target
@@ -129,3 +152,21 @@ class Publisher:
 
 def _record(topic: str, message: Publication) -> Message:
     return Message(topic, message.payload, message.name, headers=message.headers)
+
+
+def _copies_of(topic: str, messages: Sequence[Publication]) -> list[_Copy]:
+    """Return the retained copy of each name's last message."""
+    copies: dict[str, _Copy] = {}
+    for message in messages:
+        encoded = msgpack.encode(message) if message.payload else b""
+        command = RetainMqttMessage(topic, message.name, encoded, 1_000 * (message.expiry_s or 0))
+        earlier = copies.get(message.name)
+        size_max = max(len(encoded), earlier.size_max if earlier else 0)
+        copies[message.name] = _Copy(command, size_max, secrets.randbits(63))
+    return list(copies.values())
+
+
+def _raise_first(results: Sequence[object]) -> None:
+    for result in results:
+        if isinstance(result, Refused):
+            raise result

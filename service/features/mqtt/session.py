@@ -24,7 +24,7 @@ from tallymq.service.features.mqtt.checkpoints import Checkpoints
 from tallymq.service.features.mqtt.epochs import carry_over
 from tallymq.service.features.mqtt.model import RETAIN, Client, Login, Options, Place, Progress, Publication, Stored
 from tallymq.service.features.mqtt.outbox import Outbox
-from tallymq.service.features.mqtt.publisher import check_publication
+from tallymq.service.features.mqtt.publisher import RETAINED_MESSAGES_MAX, check_publication
 from tallymq.service.features.mqtt.store import SESSION_EXPIRY_S_MAX, VALUE_BYTES_MAX, MqttStore, Will
 from tallymq.service.features.mqtt.subscriptions import Services, Subscriptions
 from tallymq.txn.model.commands import CloseMqttSession, SaveMqttSession
@@ -113,20 +113,18 @@ class Session:
     async def publish(self, messages: Sequence[Publication]) -> list[Refused | None]:
         """Store messages of QoS 0 or 1 in order, and return the error of each."""
         errors: list[Refused | None] = [None] * len(messages)
-        frames: dict[int, tuple[tuple[Principal, str], int | None]] = {}
+        frames: dict[int, tuple[tuple[Principal, str], object]] = {}
         for at, message in enumerate(messages):
             try:
-                # A retained message goes alone, because it has limits of its own.
-                frames[at] = await self._target_of(message), at if RETAIN in message.headers else None
+                # Retained messages have limits of their own, and deletions are exempt from them.
+                kind = (bool(message.payload), at // RETAINED_MESSAGES_MAX) if RETAIN in message.headers else None
+                frames[at] = await self._target_of(message), kind
             except Refused as refused:
                 errors[at] = _final(refused)
         for (target, _), group in groupby(frames, frames.__getitem__):
             places = list(group)
-            try:
-                await self._services.publisher.publish(*target, [messages[at] for at in places])
-            except Refused as refused:
-                for at in places:
-                    errors[at] = _final(refused)
+            for at, error in zip(places, await self._store(*target, [messages[at] for at in places]), strict=True):
+                errors[at] = error
         return errors
 
     async def reserve(self, packet_ids: Sequence[int]) -> None:
@@ -183,6 +181,18 @@ class Session:
         """Follow a change of topics or grants. Raises Refused if a subscription is no longer allowed."""
         async with self._lock:
             await self._subscriptions.refresh()
+
+    async def _store(self, principal: Principal, topic: str, messages: list[Publication]) -> list[Refused | None]:
+        """Store messages in one call, and return the error of each."""
+        try:
+            await self._services.publisher.publish(principal, topic, messages)
+        except Refused as refused:
+            error = _final(refused)
+            if len(messages) == 1 or RETAIN not in messages[0].headers:
+                return [error] * len(messages)
+            # Nothing was stored. The limit may concern only some of the retained messages, so each is tried alone.
+            return [(await self._store(principal, topic, [message]))[0] for message in messages]
+        return [None] * len(messages)
 
     async def _target_of(self, message: Publication) -> tuple[Principal, str]:
         """Return as whom a message is published, and to which topic."""

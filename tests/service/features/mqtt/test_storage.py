@@ -12,6 +12,7 @@ from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.features.mqtt import publisher, reservations
 from tallymq.service.features.mqtt.admin import MqttAdmin
+from tallymq.service.features.mqtt.front.packets import Kind
 from tallymq.service.features.mqtt.front.reasons import Reason
 from tallymq.service.features.mqtt.operations import OPERATIONS
 from tallymq.service.features.mqtt.store import MqttStore
@@ -57,6 +58,32 @@ async def test_a_message_that_cannot_be_retained_is_not_published(world, monkeyp
     assert await sender.publish("t/a", bytes(600), retain=True) == Reason.QUOTA_EXCEEDED
     assert await sender.publish("t/a", b"fits", retain=True) == 0
     assert await listener.payloads(1) == [b"fits"]
+
+
+async def retain_at_once(client, *messages):
+    """Publish pairs of a name and a payload in one write, and return their reason codes."""
+    packets = [publish_packet(*each, packet_id=number, retain=True) for number, each in enumerate(messages, 1)]
+    client.send(b"".join(packets))
+    return [(await client.expect(Kind.PUBACK) + b"\0")[2] for _ in messages]
+
+
+async def test_retained_messages_of_one_connection_share_their_log_entries(world):
+    sender = await world.connect()
+    before = world.metadata.applied_index
+    assert await retain_at_once(sender, *[(f"t/{number % 2}", b"%d" % number) for number in range(40)]) == [0] * 40
+    assert world.metadata.applied_index - before < 20
+    assert not world.store._reservations.reserved_bytes
+    assert await (await world.subscriber("t/#")).payloads(2) == [b"38", b"39"]
+
+
+async def test_retained_messages_that_arrive_together_keep_their_order_and_their_own_outcomes(world, monkeypatch):
+    monkeypatch.setattr(retained, "TOPIC_BYTES_MAX", 500)
+    listener, sender = await world.subscriber("t/a"), await world.connect()
+    sent = [("t/b", b"1"), ("t/a", b"2"), ("t/a", bytes(600)), ("t/a", b"3"), ("t/b", b""), ("t/c", b"4")]
+    assert await retain_at_once(sender, *sent) == [0, 0, Reason.QUOTA_EXCEEDED, 0, 0, 0]
+    assert not world.store._reservations.reserved_bytes
+    assert await listener.payloads(2) == [b"2", b"3"]
+    assert await (await world.subscriber("t/#")).payloads(2) == [b"3", b"4"]
 
 
 async def test_a_subscriber_between_the_publish_and_its_retained_copy_gets_the_copy(world, monkeypatch):
