@@ -24,6 +24,9 @@ from tallymq.txn.queries import lookup, resets
 STEP_RECORDS_MAX = 256
 SCAN_BYTES_MAX = 32 << 20
 """The stored bytes after which a scan returns what it has."""
+ARRIVED_RECORDS_MAX = 32
+ARRIVED_BYTES_MAX = 64 << 10
+"""More new messages than these limits allow are left to a scan, which can run in time slices."""
 
 Read = Callable[[Reference], bytes]
 
@@ -57,6 +60,41 @@ class Batches:
         for number, position in enumerate(bits.numbers(span.selected)):
             if matcher(self._records[position]):
                 found |= 1 << number
+        return found
+
+
+class Arrivals:
+    """A few new messages at the end of a queue, read once for all groups that filter them."""
+
+    def __init__(self, view: View, read: Read, topic: str, queue: int) -> None:
+        self._view = view
+        self._read = read
+        self._topic = topic
+        self._queue = queue
+        self._found: dict[tuple[int, int], list[Record]] = {}
+
+    def since(self, topic_id: int, offset: int) -> list[Record]:
+        """Return all messages from an offset on, or none if they are too many, redriven or unreadable."""
+        if (topic_id, offset) not in self._found:
+            self._found[topic_id, offset] = self._load(topic_id, offset)
+        return self._found[topic_id, offset]
+
+    def _load(self, topic_id: int, offset: int) -> list[Record]:
+        queue = lookup.queue(self._view, self._topic, self._queue)
+        if queue is None or queue.topic_id != topic_id or queue.next_offset - offset > ARRIVED_RECORDS_MAX:
+            return []
+        spans = lookup.browse(self._view, self._topic, self._queue, offset, ARRIVED_RECORDS_MAX)
+        # Redriven and trimmed messages leave a gap.
+        is_complete = sum([span.count for span in spans]) == queue.next_offset - offset
+        if not is_complete or sum([span.reference.length for span in spans]) > ARRIVED_BYTES_MAX:
+            return []
+        found: list[Record] = []
+        for span in spans:
+            try:
+                records = RecordBatch.FromString(self._read(span.reference)).records
+                found += [records[position] for position in bits.numbers(span.selected)]
+            except Exception:  # noqa: BLE001 - an unreadable message is leased, and its delivery reports it
+                return []
         return found
 
 
@@ -125,6 +163,25 @@ class GroupScan:
                     return
                 yield
             self._size = step_end
+
+    @property
+    def skips_all(self) -> bool:
+        """Whether there are verdicts, and no message matches."""
+        return 0 < self._size == self._skipped.bit_count()
+
+    def skip(self, arrivals: Arrivals) -> bool:
+        """Add the verdicts on the rest of the queue if none of its messages matches. Return whether that was done."""
+        records = arrivals.since(self._topic_id, self._start + self._size)
+        if not records or self._matcher is None or self._size + len(records) > SPAN_MAX:
+            return False
+        try:
+            if any(map(self._matcher, records)):
+                return False
+        except Exception:  # noqa: BLE001 - as in `_evaluate`, such a message may match
+            return False
+        self._skipped |= bits.full(len(records)) << self._size
+        self._size += len(records)
+        return True
 
     def command(self, plain: Lease) -> FilteredLease:
         """Return `plain` with the verdicts."""

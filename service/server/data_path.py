@@ -87,5 +87,5 @@ class DataPath:
             self.checks.began_to_lead(shard)
 
     def _resume_reads(self, position: Position) -> None:
-        self.delivery.grew(position.topic, position.queue, position.group)
+        self.delivery.grew(position.shard, position.topic, position.queue, position.group)
         self.consumers.watches.grew(position.shard, position.topic, position.queue, position.group)

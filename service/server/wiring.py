@@ -233,7 +233,7 @@ class Parts:
             if isinstance(effect, QueueGrew):
                 # A new leader wakes all the dispatchers of its shard.
                 if self.cluster.shards[shard].is_leader:
-                    self.data.delivery.grew(effect.topic, effect.queue, effect.group)
+                    self.data.delivery.grew(shard, effect.topic, effect.queue, effect.group)
                 self.data.consumers.watches.grew(shard, effect.topic, effect.queue, effect.group)
                 self.cluster.queue_grew(effect.topic, effect.queue)
             elif isinstance(effect, ChecksDue):

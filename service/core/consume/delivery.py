@@ -16,6 +16,7 @@ import structlog
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.scanning import Arrivals
 from tallymq.proto.broker_logic.translation import delivery_of, lease_command
 from tallymq.proto.slices import Sliced
 from tallymq.service.core.cluster import Cluster
@@ -96,18 +97,28 @@ class Dispatcher:
         self._found = 0
         """An upper bound on the number of messages that the next lease will find."""
         self._has_leased = False
-        self._filtered = FilteredLeases(cluster, self.shard, topic.topic_id, unfiltered)
+        self._filtered = FilteredLeases(cluster, self.shard, topic.topic_id, unfiltered, self.notify)
         self._unfiltered = unfiltered
         self._recheck: asyncio.TimerHandle | None = None
 
     def note_messages(self) -> None:
         """Note that the queue may have new messages."""
         self._may_have_messages = True
+        self._filtered.end_rest()
 
     def notify(self) -> None:
         """Note that the queue may have new messages, and wake the dispatcher."""
-        self._may_have_messages = True
+        self.note_messages()
         self.wake()
+
+    def skip(self, arrivals: Arrivals) -> bool:
+        """Return whether the queue's new messages need no `notify`, because the group's filter skips them."""
+        return self._filtered.skip(arrivals)
+
+    def end_rest(self) -> None:
+        """Make the next `wake` look at the messages that wait to be skipped."""
+        if self._filtered.is_resting:
+            self.note_messages()
 
     def wake(self) -> None:
         """Look for messages to lease, now or after the Lease command in flight.
@@ -155,6 +166,7 @@ class Dispatcher:
             self._retry = None
         if self._recheck is not None:
             self._recheck.cancel()
+        self._filtered.end_rest()
         if self._gate is not None:
             del self._gate.dispatchers[self]
         self._on_empty(self)
@@ -220,10 +232,11 @@ class Dispatcher:
             deliveries: list[Delivered] = []
             try:
                 deliveries = await self._lease(member, reserved)
-                if self._gate is not None:
-                    # Update the gate before the credit is returned, because returning it lets the next dispatcher
-                    # start.
+                # This precedes the return of the credit, which wakes dispatchers: the next one of a gate, or this one
+                # during its rest.
+                if self._gate is not None or self._filtered.is_resting:
                     self._may_have_messages = bool(deliveries) or self._is_notified
+                if self._gate is not None:
                     self._gate.served(self, sum(delivery.count for delivery in deliveries))
             except Refused:
                 # Back off before returning the credit, which wakes dispatchers. This applies whichever shard rejected
@@ -324,7 +337,8 @@ class Delivery:
         self.rotations = Rotations()
         self.unfiltered = Unfiltered(cluster)
         self._gates = PriorityGates()
-        self._to_wake: dict[Dispatcher, None] = {}
+        self._to_wake: dict[Dispatcher, Arrivals | None] = {}
+        """With the queue's new messages, if nothing else is the reason."""
         self._is_waking = False
 
     @property
@@ -361,6 +375,8 @@ class Delivery:
                 )
                 dispatcher.is_added = first > 0
             dispatcher.members.append(member)
+            # The new member may want what the others' filter is about to skip.
+            dispatcher.end_rest()
             member.dispatchers.append(dispatcher)
         member.wake()
 
@@ -371,13 +387,14 @@ class Delivery:
         member.dispatchers.clear()
         member.close()
 
-    def grew(self, topic: str, queue: int, group: str) -> None:
+    def grew(self, shard: int, topic: str, queue: int, group: str) -> None:
         """Wake the dispatcher of one group, or of all groups if `group` is empty, for a queue with new messages."""
         dispatchers = self._dispatchers.get((topic, queue), {})
-        if not group:
-            self._wake(dispatchers.values())
-        elif group in dispatchers:
+        if group in dispatchers:
             self._wake([dispatchers[group]])
+        elif dispatchers and not group:
+            led = self._cluster.shards[shard]
+            self._wake(dispatchers.values(), Arrivals(led.view, led.read, topic, queue))
 
     def expect(self, topic: str, queue: int, count: int) -> None:
         """Piggyback leases on the command that is proposed for `count` messages of this queue right after this call."""
@@ -405,21 +422,24 @@ class Delivery:
             dispatcher.note_messages()
         self._wake(waiting)
 
-    def _wake(self, dispatchers: Iterable[Dispatcher]) -> None:
+    def _wake(self, dispatchers: Iterable[Dispatcher], arrivals: Arrivals | None = None) -> None:
         """Notify dispatchers: a few at once, the rest in later loop iterations."""
-        self._to_wake.update(dict.fromkeys(dispatchers))
+        for dispatcher in dispatchers:
+            has_other_reason = dispatcher in self._to_wake and self._to_wake[dispatcher] is None
+            self._to_wake[dispatcher] = None if has_other_reason else arrivals
         if not self._is_waking:
             self._wake_some()
 
     def _wake_some(self) -> None:
-        dispatchers = list(islice(self._to_wake, DISPATCHERS_AT_ONCE))
+        dispatchers = dict(islice(self._to_wake.items(), DISPATCHERS_AT_ONCE))
         for dispatcher in dispatchers:
             del self._to_wake[dispatcher]
         self._is_waking = bool(self._to_wake)
         if self._is_waking:
             asyncio.get_running_loop().call_soon(self._wake_some)
-        for dispatcher in dispatchers:
-            dispatcher.notify()
+        for dispatcher, arrivals in dispatchers.items():
+            if arrivals is None or not dispatcher.skip(arrivals):
+                dispatcher.notify()
 
     def _remove(self, dispatcher: Dispatcher) -> None:
         dispatchers = self._dispatchers.get((dispatcher.topic, dispatcher.queue), {})

@@ -9,7 +9,7 @@ import pytest
 from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.broker_logic import scanning
-from tallymq.service.core.consume import consumers, delivery, filter_claims, filter_holds
+from tallymq.service.core.consume import consumers, delivery, filter_claims, filter_holds, filtering
 from tallymq.txn.model.types import DEPARTURES_VERSION
 from tallymq.txn.queries import lookup
 from tests.service.core.simple.calls import ack, create_topic, message, receive, receive_all, send
@@ -70,6 +70,70 @@ async def test_a_long_run_that_does_not_match_is_passed_within_one_poll(node, mo
     await ack(node.simple, *found)
     while await lag(node):
         assert await receive(node.simple, tags="b") == []
+
+
+async def resting(node, monkeypatch, rest_s=600, **fields):
+    """Return a subscription that has got message 0, which has the tag b, and whose group has then skipped one."""
+    monkeypatch.setattr(filtering, "REST_S", rest_s)
+    await publish(node, "b")
+    stream = await subscribe(node, **fields)
+    delivered = (await stream.read()).delivery
+    await publish(node, "a")
+    await until(lambda: cursor(node) == 2)
+    return stream, delivered
+
+
+def cursor(node):
+    cluster = node.node.parts.cluster
+    view = cluster.shard_of_queue(cluster.topic("orders"), 0).view
+    return lookup.group_queue(view, "readers", "orders", 0).next_offset
+
+
+async def test_messages_that_do_not_match_cause_no_lease_until_one_matches(node, monkeypatch):
+    stream, _ = await resting(node, monkeypatch, tags="b")
+    for _ in range(5):
+        await publish(node, "a")
+    assert cursor(node) == 2
+    await publish(node, "aab")
+    assert (await stream.read()).delivery.first_offset == 9
+    stream.cancel()
+
+
+async def test_the_end_of_a_rest_skips_what_has_arrived(node, monkeypatch):
+    stream, _ = await resting(node, monkeypatch, rest_s=0.2, tags="b")
+    await publish(node, "aaa")
+    await until(lambda: cursor(node) == 5)
+    stream.cancel()
+
+
+async def test_a_rest_does_not_delay_a_redelivery(node, monkeypatch):
+    stream, first = await resting(node, monkeypatch, tags="b", lease_ms=1_000)
+    await publish(node, "a")
+    assert (await stream.read()).delivery.first_offset == first.first_offset
+    stream.cancel()
+
+
+async def test_a_rest_does_not_delay_a_consumer_without_the_filter(node, monkeypatch):
+    stream, _ = await resting(node, monkeypatch, tags="b")
+    await publish(node, "a")
+    plain = await subscribe(node)
+    assert (await plain.read()).delivery.first_offset == 2
+    stream.cancel()
+    plain.cancel()
+
+
+async def test_a_rest_does_not_outlast_its_filter(node, monkeypatch):
+    def set_tags(tags):
+        update = admin_pb2.UpdateGroupRequest(name="readers", topic="orders", options={"tags": tags})
+        return node.admin.UpdateGroup(update, timeout=SECONDS)
+
+    await receive(node.simple)
+    await set_tags("b")
+    stream, _ = await resting(node, monkeypatch)
+    await set_tags("c")
+    await publish(node, "c")
+    assert (await stream.read()).delivery.first_offset == 2
+    stream.cancel()
 
 
 async def test_a_skipped_message_does_not_block_its_key(node):
