@@ -472,7 +472,7 @@ class GroupSettings(_message.Message):
     def __init__(self, attempts_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., backoff_ms_min: _Optional[int] = ..., backoff_ms_max: _Optional[int] = ...) -> None: ...
 
 class Group(_message.Message):
-    __slots__ = ("name", "settings", "queues", "consumers", "topic_settings", "default_settings", "options", "topic_options", "resets", "lags", "handler_conflicts", "held_topics")
+    __slots__ = ("name", "settings", "queues", "consumers", "topic_settings", "default_settings", "options", "topic_options", "resets", "lags", "handler_conflicts", "held_topics", "read_topics")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
@@ -485,6 +485,7 @@ class Group(_message.Message):
     LAGS_FIELD_NUMBER: _ClassVar[int]
     HANDLER_CONFLICTS_FIELD_NUMBER: _ClassVar[int]
     HELD_TOPICS_FIELD_NUMBER: _ClassVar[int]
+    READ_TOPICS_FIELD_NUMBER: _ClassVar[int]
     name: str
     settings: GroupSettings
     queues: _containers.RepeatedCompositeFieldContainer[GroupQueue]
@@ -497,7 +498,18 @@ class Group(_message.Message):
     lags: _containers.RepeatedCompositeFieldContainer[GroupLag]
     handler_conflicts: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.HandlerConflict]
     held_topics: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ..., topic_settings: _Optional[_Iterable[_Union[GroupTopicSettings, _Mapping]]] = ..., default_settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., options: _Optional[_Union[GroupOptions, _Mapping]] = ..., topic_options: _Optional[_Iterable[_Union[GroupTopicOptions, _Mapping]]] = ..., resets: _Optional[_Iterable[_Union[GroupReset, _Mapping]]] = ..., lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., held_topics: _Optional[_Iterable[str]] = ...) -> None: ...
+    read_topics: ReadTopics
+    def __init__(self, name: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., queues: _Optional[_Iterable[_Union[GroupQueue, _Mapping]]] = ..., consumers: _Optional[int] = ..., topic_settings: _Optional[_Iterable[_Union[GroupTopicSettings, _Mapping]]] = ..., default_settings: _Optional[_Union[GroupSettings, _Mapping]] = ..., options: _Optional[_Union[GroupOptions, _Mapping]] = ..., topic_options: _Optional[_Iterable[_Union[GroupTopicOptions, _Mapping]]] = ..., resets: _Optional[_Iterable[_Union[GroupReset, _Mapping]]] = ..., lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., held_topics: _Optional[_Iterable[str]] = ..., read_topics: _Optional[_Union[ReadTopics, _Mapping]] = ...) -> None: ...
+
+class ReadTopics(_message.Message):
+    __slots__ = ("started", "unstarted", "missing_shards")
+    STARTED_FIELD_NUMBER: _ClassVar[int]
+    UNSTARTED_FIELD_NUMBER: _ClassVar[int]
+    MISSING_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    started: _containers.RepeatedScalarFieldContainer[str]
+    unstarted: _containers.RepeatedScalarFieldContainer[str]
+    missing_shards: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, started: _Optional[_Iterable[str]] = ..., unstarted: _Optional[_Iterable[str]] = ..., missing_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class GroupTopicSettings(_message.Message):
     __slots__ = ("topic", "settings")
@@ -686,12 +698,14 @@ class QueueReset(_message.Message):
     def __init__(self, queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., target_offset: _Optional[int] = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., is_trimmed: bool = ..., reapplied: _Optional[int] = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
-    __slots__ = ("after", "limit")
+    __slots__ = ("after", "limit", "with_topics")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    WITH_TOPICS_FIELD_NUMBER: _ClassVar[int]
     after: str
     limit: int
-    def __init__(self, after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+    with_topics: bool
+    def __init__(self, after: _Optional[str] = ..., limit: _Optional[int] = ..., with_topics: bool = ...) -> None: ...
 
 class ListGroupsReply(_message.Message):
     __slots__ = ("groups",)

@@ -3,6 +3,7 @@
 import re
 import secrets
 import shlex
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -11,9 +12,12 @@ import pytest
 
 from tallymq import Retry, Tally
 from tallymq.admin import AccessKey, Grant
+from tallymq.admin._nodes import path_of
 from tallymq.cli import progress
 from tallymq.cli.apply import files
+from tallymq.cli.command import Run
 from tallymq.exceptions import Unauthenticated
+from tallymq.proto import admin_pb2 as pb
 from tests.support.cli.outcome import Outcome, Tallymq
 from tests.support.credentials import enable_authorization
 from tests.support.nodes import Cluster
@@ -534,6 +538,40 @@ def test_slips_are_warnings_in_every_plan_and_need_no_yes(site):
     assert [each.split()[0] for each in first] == ["Topic", "Tenant", "Group", "User"]
     assert "4 warnings" in site.expect_applied(text).err
     assert site.warnings(text) == first
+
+
+def test_the_list_of_groups_tells_what_a_call_for_each_would(site, monkeypatch):
+    text = """
+    [topics.$]
+    [topics.$-b]
+    [groups.$]
+    attempts = 7
+    [groups.$.topics.$]
+    attempts = 3
+    [groups.$.topics.$-b]
+    tags = "paid"
+    [groups.$-new]
+    topics = ["$"]
+    """
+    site.expect_applied(text)
+    site.tally.publish(site.name, b"1")
+    for group in (site.name, f"{site.name}-other"):
+        site.run("message", "consume", site.name, "--group", group, "--count", "1")
+    site.run("group", "update", f"{site.name}-other", "--topic", site.name, "--tags", "paid")
+    asked = []
+    monkeypatch.setattr("tallymq.cli.admin.path_of", lambda request: asked.append(request) or path_of(request))
+
+    plan = site.apply(text, flags="--dry-run -o json").data
+    assert plan["steps"] == []
+    assert len(plan["warnings"]) == 2
+    assert not any(isinstance(request, pb.GetGroupRequest) for request in asked)
+
+    run = Run()
+    run.settings = {"server": site.cluster.addresses.split(","), "credential_file": str(site.folder / "root.key")}
+    with closing(run):
+        listed = {name: each for name, each in run.reader.outline_groups().items() if name.startswith(site.name)}
+        assert listed == {name: run.reader.outline_group(name) for name in listed}
+    assert [each.started for each in listed.values()] == [{site.name}, set(), {site.name}]
 
 
 def test_progress_goes_to_stderr_in_few_lines(site, monkeypatch):

@@ -295,6 +295,26 @@ def group_cursors(view: View, group: str, start: bytes) -> tuple[list[GroupPosit
     return found, queue_part + own if last < queue_part + own else keys.end_of(queue_part)
 
 
+def read_topics(
+    view: View, first: str, last: str, start: bytes, limit: int
+) -> tuple[dict[tuple[str, str], bool], bytes | None]:
+    """Return the topics of the groups from `first` to `last`, among `limit` cursors from key `start` (b"": the first).
+
+    Each pair of group and topic has whether the group has chosen its start there. Also return the next `start` or None.
+    """
+    draft = reading(view)
+    found: dict[tuple[str, str], bool] = {}
+    page = draft.range(max(start, keys.CURSORS), keys.end_of(keys.CURSORS), limit + 1, CursorState)
+    for key, cursor in page[:limit]:
+        pair = cursor.group, cursor.topic
+        if not first <= cursor.group <= last or found.get(pair) in (True, not cursor.is_provisional):
+            continue
+        # The cursors of a deleted group or topic stay for a while, and the name may be in use again.
+        if key[keys.KEY_CURSOR_ID] == cursor_id_of(draft, *pair, keys.queue_number_of(key[keys.KEY_QUEUE_ID])):
+            found[pair] = not cursor.is_provisional
+    return found, page[limit][0] if len(page) > limit else None
+
+
 def position_of(key: bytes, cursor: CursorState) -> GroupPosition:
     """Return the group and queue of a stored cursor."""
     queue_id = key[keys.KEY_QUEUE_ID]

@@ -49,12 +49,12 @@ _GRANT_OPTIONS = _options_of(acl.grant)
 
 @dataclass(frozen=True)
 class Lookalike:
-    """A name that a later file adds, and that is nearly one of an earlier file. It may be a misspelled override."""
+    """A name that a later file adds. If it is nearly one of an earlier file, it may be a misspelled override."""
 
     path: Path
     kind: str
     name: str
-    earlier_name: str
+    earlier_names: Sequence[str]
 
 
 @dataclass(frozen=True)
@@ -112,12 +112,8 @@ def read(paths: Sequence[Path]) -> Declared:
 
 
 def _lookalikes(path: Path, kind: str, names: Collection[str], earlier_names: Collection[str]) -> list[Lookalike]:
-    return [
-        Lookalike(path, kind, name, near)
-        for name in names
-        if name not in earlier_names
-        for near in get_close_matches(name, earlier_names, n=1, cutoff=0.8)
-    ]
+    earlier = tuple(earlier_names)
+    return [Lookalike(path, kind, name, earlier) for name in names if earlier and name not in earlier_names]
 
 
 @contextmanager

@@ -7,8 +7,9 @@ from functools import partial
 
 from tallymq._base.formats import counted
 from tallymq._shared.slips import slips_of
-from tallymq.admin import GroupOptions, GroupStatus
+from tallymq.admin import GroupOptions
 from tallymq.admin.groups import FOREVER_MS
+from tallymq.cli.admin import GroupOutline
 from tallymq.cli.apply.files import GROUP_OPTIONS, GROUP_TOPIC_OPTIONS, Settings
 from tallymq.cli.apply.leftovers import leftovers_of_group
 from tallymq.cli.apply.other_groups import warn_of_other_groups
@@ -29,16 +30,15 @@ _FILTER_RISKS = dict.fromkeys(_NO_FILTER, "changes which messages the group gets
 
 def plan_groups(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
     """Add the steps that create or change groups. The topics must have been planned."""
-    plan.note_names("group", declared, run.reader.list_groups())
+    listed = run.reader.outline_groups()
+    plan.note_names("group", declared, listed)
     new_groups = {}
     newcomers = []
     readers = set()
     with tracking(run.printer, "Comparing the groups", declared.items()) as tracked:
         for name, wanted in tracked:
-            status = None
-            started: set[str] = set()
-            if name not in plan.missing["group"]:
-                status, started = run.reader.describe_group_and_start(name)
+            status = (listed[name] or run.reader.outline_group(name)) if name in listed else None
+            started = status.started if status else set()
             readers |= {(name, topic) for topic in started}
             starts = {topic: on_topic.get("start") for topic, on_topic in wanted.get("topics", {}).items()}
             # An earlier run may have created the group. A rename can be undone until a consumer starts.
@@ -51,10 +51,10 @@ def plan_groups(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
             ]
             _plan_group_with_topics(run, plan, name, wanted, status)
     plan_starts(run, plan, newcomers, readers)
-    warn_of_other_groups(run, plan, new_groups)
+    warn_of_other_groups(run, plan, listed, new_groups)
 
 
-def _plan_group_with_topics(run: Run, plan: Plan, name: str, wanted: Settings, status: GroupStatus | None) -> None:
+def _plan_group_with_topics(run: Run, plan: Plan, name: str, wanted: Settings, status: GroupOutline | None) -> None:
     own = {key: value for key, value in wanted.items() if key != "topics"}
     _plan_group(run, plan, name, own, status)
     topics = wanted.get("topics", {})
@@ -86,7 +86,7 @@ def _retry_settings(wanted: Settings) -> Settings:
     return {name: value for name, value in wanted.items() if name in _OVERRIDDEN}
 
 
-def _plan_group(run: Run, plan: Plan, name: str, wanted: Settings, status: GroupStatus | None) -> None:
+def _plan_group(run: Run, plan: Plan, name: str, wanted: Settings, status: GroupOutline | None) -> None:
     current = (
         None if status is None else {**settings_item(status.group.settings), **_current_options(status.group.options)}
     )
@@ -106,7 +106,7 @@ def _plan_group(run: Run, plan: Plan, name: str, wanted: Settings, status: Group
 
 
 def _plan_topic(
-    run: Run, plan: Plan, name: str, topic: str, wanted: Settings, of_group: Settings, status: GroupStatus | None
+    run: Run, plan: Plan, name: str, topic: str, wanted: Settings, of_group: Settings, status: GroupOutline | None
 ) -> None:
     if _retry_settings(wanted):
         # These make an override, in which the group's other settings would no longer follow the file.
@@ -116,7 +116,7 @@ def _plan_topic(
     # A shard without a leader may hide a position, so a filter counts as changed there too.
     if status and (topic in status.topics or status.missing_shards):
         group = status.group
-        is_held = topic in group.held_topics or any(queue.topic == topic for queue in status.queues)
+        is_held = topic in group.held_topics or topic in status.read_topics
         inherited = {**settings_item(group.settings), **_retry_settings(of_group)}
         settings = settings_item(group.topic_settings[topic]) if topic in group.topic_settings else inherited
         current = {**settings, **_current_options(group.topic_options.get(topic, _NO_OPTIONS))}
@@ -139,7 +139,7 @@ def _plan_topic(
         plan.steps.append(Step(Phase.GROUPS, "update" if is_held else "create", "group", name, changes, change, topic))
 
 
-def _plan_filter_removal(run: Run, plan: Plan, status: GroupStatus, topic: str) -> None:
+def _plan_filter_removal(run: Run, plan: Plan, status: GroupOutline, topic: str) -> None:
     name = status.group.name
     current = _current_options(status.group.topic_options[topic])
     changes = changes_of(GROUP_TOPIC_OPTIONS, differing(_NO_FILTER, current), current, _FILTER_RISKS)
@@ -161,7 +161,7 @@ def _plan_departure(run: Run, plan: Plan, name: str, topic: str) -> None:
         plan.steps.append(Step(Phase.REVOCATIONS, "remove", "group", name, changes, leave, topic))
 
 
-def _warn_of_override(plan: Plan, status: GroupStatus, topic: str, wanted: Settings) -> None:
+def _warn_of_override(plan: Plan, status: GroupOutline, topic: str, wanted: Settings) -> None:
     name = status.group.name
     override = {**settings_item(status.group.topic_settings[topic])}
     if hidden := changes_of(GROUP_OPTIONS, differing(_retry_settings(wanted), override), override):

@@ -7,7 +7,7 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 
 from tallymq._base.formats import counted
-from tallymq.admin import GroupStatus
+from tallymq.cli.admin import GroupOutline
 from tallymq.cli.apply.leftovers import leftovers_of_group
 from tallymq.cli.apply.plan import Plan
 from tallymq.cli.command import Run
@@ -21,14 +21,17 @@ _SHARED_SUBSCRIPTION = re.compile(r".+\.[0-9a-f]{16}")
 """The group of a shared MQTT subscription. The server sets its filter and expiry, so no file should name them."""
 
 
-def warn_of_other_groups(run: Run, plan: Plan, new_groups: Mapping[str, Collection[str]]) -> None:
+def warn_of_other_groups(
+    run: Run, plan: Plan, listed: Mapping[str, GroupOutline | None], new_groups: Mapping[str, Collection[str]]
+) -> None:
     """Warn of those groups' leftover settings, and of new groups that take their topics.
 
     `new_groups` has each group that has never been given a message, with the topics for which no file gives a start.
     """
     names = [name for name in plan.unnamed["group"] if not _SHARED_SUBSCRIPTION.fullmatch(name)]
     topics_of_others = {}
-    for other in _describe(run, plan, names):
+    described = _describe(run, plan, [name for name in names if listed[name] is None])
+    for other in filter(None, (listed[name] or described.get(name) for name in names)):
         leftovers = leftovers_of_group(other.group, {}, plan.known["topic"], is_named=False)
         plan.add_leftovers("group", other.group.name, other.topics, leftovers)
         topics_of_others[other.group.name] = set(other.topics)
@@ -36,12 +39,9 @@ def warn_of_other_groups(run: Run, plan: Plan, new_groups: Mapping[str, Collecti
         _warn_of_rename(plan, name, set(topics), topics_of_others)
 
 
-def _describe(run: Run, plan: Plan, names: Sequence[str]) -> list[GroupStatus]:
-    """Describe as many groups as the timeout allows. They only cause warnings, so no failure here fails the run.
-
-    The list of groups would be cheaper, but it has no options, and its lags are old and cover only some topics.
-    """
-    found = []
+def _describe(run: Run, plan: Plan, names: Sequence[str]) -> dict[str, GroupOutline]:
+    """Describe as many groups as the timeout allows. They only cause warnings, so no failure here fails the run."""
+    found = {}
     left_out = len(names)
     until_s = time.monotonic() + run.timeout_ms / 1_000
     with tracking(run.printer, "Reading the groups that no file names", names) as tracked:
@@ -49,7 +49,7 @@ def _describe(run: Run, plan: Plan, names: Sequence[str]) -> list[GroupStatus]:
             if time.monotonic() >= until_s:
                 break
             try:
-                found.append(run.reader.describe_group(name))
+                found[name] = run.reader.outline_group(name)
             except Failure as failure:
                 # A group may have been deleted since it was listed.
                 if failure.name != Error.UNKNOWN_GROUP:

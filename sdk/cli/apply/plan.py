@@ -107,10 +107,10 @@ class Plan:
     def warn_if_new(self, lookalike: Lookalike) -> None:
         """Warn of a name that may be misspelled. Once the object exists, its name counts as intended."""
         if lookalike.name in self.missing[lookalike.kind]:
-            self.warnings.append(
-                f"{lookalike.path} declares a new {lookalike.kind} {lookalike.name}. "
-                f"Is it meant to override {lookalike.earlier_name}?"
-            )
+            self.warnings += [
+                f"{lookalike.path} declares a new {lookalike.kind} {lookalike.name}. Is it meant to override {near}?"
+                for near in get_close_matches(lookalike.name, lookalike.earlier_names, n=1, cutoff=0.8)
+            ]
 
     def warn_if_unknown(self, subject: str, kind: str, pattern: str) -> None:
         """Warn if no object of a kind has this name, or this prefix before a `*`."""

@@ -49,8 +49,8 @@ def plan_starts(run: Run, plan: Plan, newcomers: Sequence[Newcomer], readers: Co
 
 def _start_at(run: Run, newcomer: Newcomer, position: str) -> None:
     """Look again first, because a reset would move a group whose consumer has started since the plan."""
-    status, started = run.reader.describe_group_and_start(newcomer.group)
-    if newcomer.topic in started:
+    status = run.reader.outline_group(newcomer.group)
+    if newcomer.topic in status.started:
         raise Failure(Exit.REFUSED, "A consumer has chosen its start since the plan was made.", definite=True)
     if status.missing_shards:
         raise Failure(Exit.UNAVAILABLE, "A shard has no leader, so the group may have started.", definite=True)

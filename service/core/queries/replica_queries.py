@@ -237,6 +237,12 @@ def group_positions(
     return found, resume
 
 
+def read_topics(shard: Shard, first: str, last: str, start: bytes) -> tuple[list[tuple[str, str, bool]], bytes | None]:
+    """Return a page of (group, topic, whether it has started) for a range of groups, and the next `start` or None."""
+    found, resume = lookup.read_topics(shard.view, first, last, start, PAGE)
+    return [(*pair, is_started) for pair, is_started in found.items()], resume
+
+
 def dead_letters(shard: Shard, group: str, topic: str, queue: int, limit: int) -> list[DeadLetterInfo]:
     """Return the first dead letters of a group on a queue, at most one page."""
     return lookup.dead_letters(shard.view, group, topic, queue, -1, min(limit, PAGE))
@@ -393,5 +399,6 @@ QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("has_departed", has_departed),
     ("forgotten_index", forgotten_index),
     ("access_revision", access_revision),
+    ("read_topics", read_topics),
 )
 """Each query with its wire name, which must never change."""

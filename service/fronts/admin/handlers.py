@@ -15,7 +15,6 @@ from tallymq.proto.broker_logic.departures import departure_message
 from tallymq.proto.broker_logic.encoding import delivery_message, transaction_message
 from tallymq.proto.broker_logic.group_options import update_of
 from tallymq.proto.broker_logic.groups import group_message, settings_message, settings_of
-from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.proto.broker_logic.purges import purge_of
 from tallymq.proto.broker_logic.retry_now import retry_of
 from tallymq.proto.broker_logic.search import found_reply, search_of
@@ -175,12 +174,9 @@ class Admin(AccessHandlers):
         return pb.RedeliverMessagesReply(count=count)
 
     async def list_groups(self, request: pb.ListGroupsRequest, principal: Principal) -> pb.ListGroupsReply:
-        found = await self._call(GroupAdmin.list_groups, principal, request.after, request.limit)
-        groups = [
-            pb.Group(name=name, settings=settings_message(each.settings), lags=lag_messages(each.lags))
-            for name, each in found.items()
-        ]
-        return pb.ListGroupsReply(groups=groups)
+        arguments = principal, request.after, request.limit
+        found = await self._call(GroupAdmin.list_groups, *arguments, with_topics=request.with_topics)
+        return pb.ListGroupsReply(groups=[replies.listed_group(*each) for each in found.items()])
 
     async def get_group(self, request: pb.GetGroupRequest, principal: Principal) -> pb.GetGroupReply:
         status = await self._call(GroupAdmin.get_group, principal, request.name)

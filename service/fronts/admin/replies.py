@@ -10,12 +10,14 @@ from msgspec import structs
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.encoding import transaction_message
+from tallymq.proto.broker_logic.groups import group_message, settings_message
 from tallymq.proto.broker_logic.handler_conflicts import conflict_message
 from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.service.core.admin.cluster.joining import Admission
 from tallymq.service.core.admin.cluster.membership import MembershipChange, Operation
 from tallymq.service.core.admin.cluster.nodes import NodeReport, NodeStatus, ShardReport, ShardStatus
 from tallymq.service.core.admin.cluster.plans import Step, StepKind
+from tallymq.service.core.admin.groups.handlers import ListedGroup
 from tallymq.service.core.admin.transactions.handlers import StoredMessage
 from tallymq.service.core.admin.transactions.timeline import Event
 from tallymq.service.core.clients.expiry import ExpiringCredential
@@ -189,3 +191,15 @@ def admission(found: Admission, cluster: str) -> pb.JoinReply:
     """Encode what an admitted node receives."""
     settings = [pb.Setting(name=name, value=value) for name, value in found.settings.items()]
     return pb.JoinReply(cluster=cluster, **vars(found) | {"nodes": map(node, found.nodes), "settings": settings})
+
+
+def listed_group(name: str, listed: ListedGroup) -> pb.Group:
+    """Encode an entry of the list of groups."""
+    if (outline := listed.outline) is None:
+        return pb.Group(name=name, settings=settings_message(listed.settings), lags=lag_messages(listed.lags))
+    group = group_message(outline.group, lags=listed.lags)
+    group.read_topics.SetInParent()
+    group.read_topics.missing_shards.extend(outline.missing_shards)
+    for topic, is_started in sorted(outline.topics.items()):
+        (group.read_topics.started if is_started else group.read_topics.unstarted).append(topic)
+    return group

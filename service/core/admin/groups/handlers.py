@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 
 import structlog
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.departures import require_unused
@@ -45,7 +46,7 @@ from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.consume.groups import admit_group, deletion_of, ensure_in_metadata, is_unknown_to_metadata
 from tallymq.service.core.consume.groups import put_group as to_command
-from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.core.host import Shard
 from tallymq.service.core.leaderless import ELECTION_WAIT_MS
 from tallymq.service.core.queries.replica_queries import (
@@ -53,6 +54,7 @@ from tallymq.service.core.queries.replica_queries import (
     group_record,
     has_group_remnants,
     positions_of,
+    read_topics,
     shards_of,
     topic_queues,
 )
@@ -72,6 +74,8 @@ from tallymq.txn.queries import lookup, resets
 COPY_WAIT_S = 2.0
 DROPPED_AT_ONCE = 1_000
 """Dead letters deleted by one command."""
+OUTLINES_BYTES_MAX = 2 << 20
+"""The room for the outlines in one page of groups."""
 
 log = structlog.get_logger("tallymq.service.core.admin.groups")
 
@@ -100,6 +104,15 @@ class GroupStatus:
 
 
 @dataclass(frozen=True)
+class GroupOutline:
+    """A group without its positions. `topics` tells for each topic that it reads whether it has chosen its start."""
+
+    group: Group
+    topics: dict[str, bool]
+    missing_shards: list[int]
+
+
+@dataclass(frozen=True)
 class ListedGroup:
     """A group's `Group.settings` and options, and those of its lags that the last scan reported."""
 
@@ -108,6 +121,7 @@ class ListedGroup:
     options: tuple[GroupOptions, ...] = ()
     lags_unknown: bool = False
     """Whether `lags` may be incomplete; see `GroupLags.is_known`."""
+    outline: GroupOutline | None = None
 
 
 @dataclass(frozen=True)
@@ -200,8 +214,13 @@ class GroupAdmin:
         command = hold_command(name, topic)
         return isinstance(await cluster.ask(cluster.metadata, command), Done)
 
-    async def list_groups(self, principal: Principal, after: str = "", limit: int = 0) -> dict[str, ListedGroup]:
-        """Return the groups that the caller may see and whose names sort after `after`, in that order."""
+    async def list_groups(
+        self, principal: Principal, after: str = "", limit: int = 0, *, with_topics: bool = False
+    ) -> dict[str, ListedGroup]:
+        """Return the groups that the caller may see and whose names sort after `after`, in that order.
+
+        `with_topics` adds their outlines, as far as they fit a reply.
+        """
         check_range(limit, 1, LIMIT_MAX, "limit", zero=True)
         check_text(after, 0, NAME_BYTES_MAX, "after")
         metadata, limit = self._cluster.metadata, limit or LIMIT_MAX
@@ -214,11 +233,17 @@ class GroupAdmin:
             after, size = page[-1].name, LIMIT_MAX
             # Deleted groups leave tombstones, which may far outnumber the live groups.
             await asyncio.sleep(0)
+        found = [self._visible(principal, info) for info in found[:limit]]
+        outlines = await self._outlines(principal, found) if with_topics and found else {}
         listed = {
             info.name: ListedGroup(
-                in_effect(info, [policy.topic for policy in info.policies]), [], info.options, not self._lags.is_known
+                in_effect(info, [policy.topic for policy in info.policies]),
+                [],
+                info.options,
+                not self._lags.is_known,
+                outlines.get(info.name),
             )
-            for info in map(partial(self._visible, principal), found[:limit])
+            for info in found
         }
         for lag in sorted(self._lags.shown, key=lambda lag: lag.topic):
             if lag.group in listed and shows("topic", lag.topic):
@@ -382,6 +407,36 @@ class GroupAdmin:
 
         await wait_until(is_copied)
         return missing
+
+    async def _outlines(self, principal: Principal, groups: list[GroupInfo]) -> dict[str, GroupOutline]:
+        """Outline groups, which are sorted by name, in one pass. `_positions` would take a pass for each of them."""
+        cluster = self._cluster
+        shows = partial(self._authorizer.shows, principal, "topic")
+        topics: dict[str, dict[str, bool]] = {info.name: {} for info in groups}
+
+        async def read(shard: Shard) -> None:
+            start: bytes | None = b""
+            while start is not None:
+                page, start = await cluster.query_time_sliced(
+                    read_topics, shard, groups[0].name, groups[-1].name, start
+                )
+                for group, topic, is_started in page:
+                    if group in topics and shows(topic):
+                        topics[group][topic] = is_started or topics[group].get(topic, False)
+
+        await catch_up_followers(cluster, cluster.shards.values())
+        outlines = {}
+        # A node of the last release does not know the query.
+        with ignoring(Error.UPGRADE_UNFINISHED):
+            _, missing = await cluster.query_available(read, [*cluster.shards.values()])
+            room_bytes = OUTLINES_BYTES_MAX
+            for info in groups:
+                group = group_of(info, [*topics[info.name], *(policy.topic for policy in info.policies)])
+                outline = GroupOutline(group, topics[info.name], missing)
+                if (size := len(msgpack.encode(outline))) <= room_bytes:
+                    outlines[info.name] = outline
+                    room_bytes -= size
+        return outlines
 
     async def _positions(self, name: str) -> tuple[list[tuple[QueueInfo, GroupQueueInfo]], list[int]]:
         """Return a group's position on every queue of the topics it ever consumed, and the shards without a leader.
