@@ -61,4 +61,7 @@ def size_text(size_bytes: int) -> str:
 
 def plain_text(text: str) -> str:
     """Return the text with control characters escaped, so that untrusted text cannot control the terminal."""
+    if text.isprintable():
+        # That takes a fraction of the search's time, and no control character is printable.
+        return text
     return _CONTROLS.sub(lambda found: found["flag"] or found[0].encode("unicode_escape").decode("ascii"), text)

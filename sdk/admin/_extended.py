@@ -136,11 +136,9 @@ class ExtendedAdmin(Admin):
         return counts, [*reply.missing_shards]
 
     @operation
-    async def read_dead_letters(self, /, limit: int, **selection: Any) -> tuple[list[pb.DeadLetter], bytes]:  # noqa: ANN401
-        """Return dead letters with their stored records, and the place of the next ones."""
-        request = pb.BrowseDeadLettersRequest(**selection)
-        pages = await self._pages(request, pb.BrowseDeadLettersReply, "dead_letters", limit, None)
-        return [each for page in pages for each in page.dead_letters], pages[-1].next
+    async def read_dead_letters(self, request: pb.BrowseDeadLettersRequest) -> pb.BrowseDeadLettersReply:
+        """Return one page of dead letters with their stored records. It may be empty, and yet not the last."""
+        return await self._call(request, pb.BrowseDeadLettersReply, None)
 
     @operation
     async def advance(self, walk: Walk) -> None:

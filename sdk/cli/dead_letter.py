@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 import click
 
 from tallymq._base.compression import plain_body
-from tallymq._base.dead_letters import RATE_MAX, Overtakings, Request, Walk, discard_request, redrive_request
+from tallymq._base.dead_letters import PAGE_MAX, RATE_MAX, Overtakings, Request, Walk, discard_request, redrive_request
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.cli.command import Group, Run, confirm, parameters, pass_run, yes_option
 from tallymq.cli.delayed import LISTED_MAX
@@ -18,6 +19,7 @@ from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.record import letter_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
+from tallymq.proto import admin_pb2 as pb
 
 SHOWN_CHARACTERS = 60
 PROGRESS_S = 5.0
@@ -25,9 +27,23 @@ PROGRESS_S = 5.0
 
 def _row(item: Item) -> Item:
     """Return a dead letter with only the start of its body, for a table."""
-    text = show_body(item)
+    body = item["body"]
+    # Escaping takes seconds for megabytes, and only lengthens a text. The margin keeps a flag's characters together.
+    text = show_body({"body": body[: 2 * SHOWN_CHARACTERS]} if isinstance(body, str) else item)
     cut = text if len(text) <= SHOWN_CHARACTERS else text[: SHOWN_CHARACTERS - 3] + "..."
     return {**item, "body": cut, "body_base64": None}
+
+
+def _read(run: Run, request: pb.BrowseDeadLettersRequest, limit: int) -> Iterator[pb.DeadLetter]:
+    """Yield up to `limit` dead letters, holding one page at a time. `request.after` is left at the next ones."""
+    while limit > 0:
+        request.limit = min(limit, PAGE_MAX)
+        page = run.reader.read_dead_letters(request)
+        request.after = page.next
+        yield from page.dead_letters
+        if not page.next:
+            return
+        limit -= len(page.dead_letters)
 
 
 LIST_COLUMNS = (
@@ -84,16 +100,17 @@ def list_(run: Run, group: str, topic: str, reason: str | None, limit: int, afte
 
     OVERTAKEN tells whether GROUP has handled a later message of the same key, or will get one before a redrive.
     """
-    letters, after = run.reader.read_dead_letters(limit, group=group, topic=topic, reason=reason, after=after)
-    items = [*map(letter_item, letters)]
-    run.printer.list(items if run.printer.for_programs else [*map(_row, items)], LIST_COLUMNS, "No dead letters.")
+    request = pb.BrowseDeadLettersRequest(group=group, topic=topic, reason=reason, after=after)
+    whole = map(letter_item, _read(run, request, limit))
+    items = [*(whole if run.printer.for_programs else map(_row, whole))]
+    run.printer.list(items, LIST_COLUMNS, "No dead letters.")
     if not run.printer.for_programs and any(each["overtaken"] != "no" for each in items):
         run.printer.say(
             "Unless OVERTAKEN is 'no', a redrive could overwrite what a later message of the same key has written. "
             "Choose with --skip-overtaken or --include-overtaken."
         )
-    if after:
-        run.printer.say(f"There may be more: continue with --after {after.hex()}")
+    if request.after:
+        run.printer.say(f"There may be more: continue with --after {request.after.hex()}")
 
 
 @dead_letter.command(examples=("tallymq dead-letter show accounting transfers 5fca32b1908d4a7e0000000700000000",))
@@ -103,7 +120,7 @@ def list_(run: Run, group: str, topic: str, reason: str | None, limit: int, afte
 @pass_run
 def show(run: Run, group: str, topic: str, message_id: bytes, raw: bool) -> None:
     """Show the dead letter ID of GROUP on TOPIC, with its whole body."""
-    letters, _ = run.reader.read_dead_letters(1, group=group, topic=topic, message_id=message_id)
+    letters = [*_read(run, pb.BrowseDeadLettersRequest(group=group, topic=topic, message_id=message_id), 1)]
     if not letters:
         raise _not_found(group, topic, [message_id])
     if raw:

@@ -7,6 +7,7 @@ import pytest
 
 from tallymq import ConfigurationError, Tally, exceptions
 from tallymq._base.dead_letters import Walk
+from tallymq._base.formats import plain_text
 from tallymq.proto import admin_pb2 as pb
 from tests.support.sdk.consuming import take, wait_dead
 
@@ -86,3 +87,17 @@ def test_the_command_line(cluster, topic, bare_cli):
     assert run("redrive", "--rate", "100", "--yes").data["redriven"] == 1
     tail = bare_cli("--server", cluster.addresses, "-o", "json", "message", "tail", topic, "-n", "1")
     assert json.loads(tail.out)["message_id"] in ids[2:]
+
+
+@pytest.mark.long
+def test_the_list_escapes_only_the_start_of_a_body_and_goes_on_over_pages(cluster, topic, bare_cli, monkeypatch):
+    with Tally(cluster.url) as tally:
+        for _ in range(5):
+            tally.publish(topic, b"\n" * 900_000, key="a")
+        kill(tally, topic, topic, 5)
+    escaped = []
+    monkeypatch.setattr("tallymq.cli.record.plain_text", lambda text: escaped.append(len(text)) or plain_text(text))
+    listed = bare_cli("--server", cluster.addresses, "dead-letter", "list", topic, topic, "--limit", "4")
+    assert [line.split()[-1] for line in listed.out.splitlines()[1:]] == ["\\n" * 28 + "\\..."] * 4
+    assert "continue with --after" in listed.err
+    assert max(escaped) < 1_000
