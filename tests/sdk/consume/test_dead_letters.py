@@ -94,7 +94,8 @@ def test_the_list_escapes_only_the_start_of_a_body_and_goes_on_over_pages(cluste
     with Tally(cluster.url) as tally:
         for _ in range(5):
             tally.publish(topic, b"\n" * 900_000, key="a")
-        kill(tally, topic, topic, 5)
+        take(tally, topic, topic, 5, lambda _: "large")
+        wait_dead(tally, topic, topic, 5)
     escaped = []
     monkeypatch.setattr("tallymq.cli.record.plain_text", lambda text: escaped.append(len(text)) or plain_text(text))
     listed = bare_cli("--server", cluster.addresses, "dead-letter", "list", topic, topic, "--limit", "4")
