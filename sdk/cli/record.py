@@ -131,9 +131,16 @@ def show_body(item: Item) -> str:
     body = item["body"]
     if isinstance(body, str):
         return plain_text(body)
-    size = len(base64.b64decode(str(item["body_base64"])))
-    kind = "not text" if item["compression"] == "none" else f"compressed with {item['compression']}"
-    return f"<{size} bytes, {kind}>"
+    stored = base64.b64decode(str(item["body_base64"]))
+    if item["compression"] == "none":
+        return show_plain_body(stored)
+    return f"<{len(stored)} bytes, compressed with {item['compression']}>"
+
+
+def show_plain_body(body: bytes) -> str:
+    """Like `show_body`, for a body that is not compressed."""
+    text = bytes_text(body)
+    return f"<{len(body)} bytes, not text>" if text is None else plain_text(text)
 
 
 def show_headers(value: object) -> str:

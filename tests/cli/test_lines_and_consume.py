@@ -12,6 +12,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from tallymq.cli.consume import Consumption
 from tallymq.cli.failure import Failure
 from tallymq.cli.publish import BATCH_BYTES_MAX, read_lines
 from tests.cli.canned import Bare, Canned, Refuse
@@ -201,6 +202,33 @@ def test_messages_that_were_not_written_are_released(
         running.stdout.close() if stop == "close" else running.send_signal(stop)
         assert (running.wait(60), running.stderr.read()) == (code, "Interrupted.\n" if code else "")
     assert sorted(consume(bare_cli, topic, 3)) == [(1, 1), (2, 1), (3, 1)]
+
+
+@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_export_goes_on_with_the_first_line_that_is_missing(
+    bare_cli: Tallymq, publish: Publish, topic: str, stop: signal.Signals
+) -> None:
+    """The lines are more than the pipe holds, so the signal comes within a batch."""
+    publish(b"".join(b"%d%s\n" % (number, b" " * 300) for number in range(900)), topic)
+    with started("message", "consume", topic, "--group", "g", limit_s=60) as running:
+        lines = [running.stdout.readline() for _ in range(100)]
+        running.send_signal(stop)
+        assert running.wait(60) == 130
+        lines += running.stdout.readlines()
+    assert [*map(int, lines)] == [*range(len(lines))]
+    assert sorted(consume(bare_cli, topic, 900 - len(lines))) == [(number, 1) for number in range(len(lines), 900)]
+
+
+def test_an_export_goes_in_batches_and_a_count_within_one_leaves_the_rest(
+    bare_cli: Tallymq, publish: Publish, topic: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sizes = []
+    write = Consumption._write
+    monkeypatch.setattr(Consumption, "_write", lambda self, batch: sizes.append(len(batch)) or write(self, batch))
+    publish(numbers(1_000), topic)
+    assert consume(bare_cli, topic, 620) == [(number, 1) for number in range(620)]
+    assert len(sizes) < 60
+    assert sorted(consume(bare_cli, topic, 380)) == [(number, 1) for number in range(620, 1_000)]
 
 
 def test_output_that_cannot_be_written_acknowledges_nothing(
