@@ -90,12 +90,15 @@ class Stay:
     live_until_ms: int = 0
     """When they stop counting as live, unless a call is open."""
     heartbeats: tuple[Heartbeats, ...] = ()
+    """Set by `Rivals.note_heartbeats`."""
     has_answered: bool = False
     """Whether one of them has heard of this round, and called again."""
     is_confirmed: bool = False
     """Whether one of them has found the database to be a primary in this round."""
     ran_beside: set[Stay] = field(default_factory=set)
     waits_for: Stay | None = None
+    relations: dict[Stay, _Relation] = field(default_factory=dict)
+    """A cache, because each call judges every pair of a group's databases, and tenants' schemas may be many."""
 
     def is_live(self, now_ms: int) -> bool:
         """Return whether the database has consumers."""
@@ -127,13 +130,21 @@ class Rivals:
         if database not in self.stays and len(self.stays) < DATABASES_MAX:
             self.stays[database] = Stay(database, rank_ms, live_until_ms=now_ms)
 
+    def note_heartbeats(self, stay: Stay, heartbeats: tuple[Heartbeats, ...]) -> None:
+        """Replace a database's heartbeats."""
+        # A relation depends on which rows there are, but not on their times.
+        if {each.row for each in heartbeats} != {each.row for each in stay.heartbeats}:
+            self._forget_relations(stay)
+        stay.heartbeats = heartbeats
+
     def judge(self, now_ms: int) -> None:
         """Decide who waits."""
         self._forget(now_ms)
         seniors: list[Stay] = []
         for stay in sorted(self.stays.values(), key=lambda each: each.rank_ms):
             if stay.is_live(now_ms):
-                stay.ran_beside.update(each for each in seniors if _run_side_by_side(each, stay))
+                unseen = [each for each in seniors if each not in stay.ran_beside]
+                stay.ran_beside.update(each for each in unseen if _run_side_by_side(each, stay))
                 stay.waits_for = next((each for each in seniors if _keeps_out(each, stay, now_ms)), None)
                 if stay.waits_for is not None:
                     stay.rank_ms = math.inf
@@ -174,11 +185,23 @@ class Rivals:
             gone = [max(departed, key=lambda each: each.rank_ms)]
         for stay in gone:
             del self.stays[stay.database]
+            self._forget_relations(stay)
         for stay in self.stays.values():
             stay.ran_beside.difference_update(gone)
 
+    def _forget_relations(self, stay: Stay) -> None:
+        stay.relations.clear()
+        for each in self.stays.values():
+            each.relations.pop(stay, None)
+
 
 def _relation(one: Stay, other: Stay) -> _Relation:
+    if (known := one.relations.get(other)) is None:
+        known = one.relations[other] = _find_relation(one, other)
+    return known
+
+
+def _find_relation(one: Stay, other: Stay) -> _Relation:
     had_same_server = _was_on_server_of(one, other) or _was_on_server_of(other, one)
     relation = _relation_by_id(one.database, other.database, had_same_server=had_same_server)
     # A tenant's schema is made by migrations. A dump also carries the heartbeats of its original along.

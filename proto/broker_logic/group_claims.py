@@ -128,7 +128,7 @@ class OpenClaim:
         stay = self._stay
         told = self._told
         stay.calls += 1
-        stay.heartbeats = claim.servers or stay.heartbeats
+        rivals.note_heartbeats(stay, claim.servers or stay.heartbeats)
         if told.rank_ms is not None:
             stay.rank_ms = min(stay.rank_ms, told.rank_ms)
         if (told.epoch, told.round) == (self._group.epoch, rivals.round):

@@ -236,6 +236,27 @@ async def test_further_databases_are_not_remembered(instant):
     assert len(stays(instant)) == database_rivals.DATABASES_MAX
 
 
+async def test_each_pair_of_databases_is_compared_once(instant, monkeypatch):
+    compared = []
+    compare = database_rivals._relation_by_id
+
+    def counted(one, other, **named):
+        compared.append((one, other))
+        return compare(one, other, **named)
+
+    monkeypatch.setattr(database_rivals, "_relation_by_id", counted)
+    await run_side_by_side(*(Consumer(instant, database(f"stock.tenant{number}", "a")) for number in range(4)))
+    assert len(compared) == 6
+
+
+async def test_a_schema_is_found_to_be_a_copy_when_its_heartbeats_come_later(instant):
+    first, second = Consumer(instant, SHOP), Consumer(instant, TENANT)
+    await run_side_by_side(first, second)
+    assert not await second.must_wait()
+    second.database = with_heartbeats(TENANT, SHOP, MINUTE_MS)
+    assert await second.must_wait()
+
+
 @pytest.mark.parametrize(
     ("own", "token", "error"),
     [
