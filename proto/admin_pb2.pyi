@@ -854,7 +854,7 @@ class BrowseDeadLettersReply(_message.Message):
     def __init__(self, dead_letters: _Optional[_Iterable[_Union[DeadLetter, _Mapping]]] = ..., next: _Optional[bytes] = ...) -> None: ...
 
 class RedriveDeadLettersRequest(_message.Message):
-    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "include_overtaken", "ignore_case")
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "include_overtaken", "ignore_case", "more_message_ids")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -865,6 +865,7 @@ class RedriveDeadLettersRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
     IGNORE_CASE_FIELD_NUMBER: _ClassVar[int]
+    MORE_MESSAGE_IDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message_id: bytes
@@ -875,10 +876,11 @@ class RedriveDeadLettersRequest(_message.Message):
     dry_run: bool
     include_overtaken: bool
     ignore_case: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., include_overtaken: bool = ..., ignore_case: bool = ...) -> None: ...
+    more_message_ids: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., include_overtaken: bool = ..., ignore_case: bool = ..., more_message_ids: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class RedriveUnlessOvertakenRequest(_message.Message):
-    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "ignore_case")
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "ignore_case", "more_message_ids")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -888,6 +890,7 @@ class RedriveUnlessOvertakenRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     IGNORE_CASE_FIELD_NUMBER: _ClassVar[int]
+    MORE_MESSAGE_IDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message_id: bytes
@@ -897,7 +900,8 @@ class RedriveUnlessOvertakenRequest(_message.Message):
     limit: int
     dry_run: bool
     ignore_case: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., ignore_case: bool = ...) -> None: ...
+    more_message_ids: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., ignore_case: bool = ..., more_message_ids: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ScanGroupRequest(_message.Message):
     __slots__ = ("group", "topic", "queue", "offset", "since_time_ms", "with_keys", "with_outbox_ids")
@@ -1110,7 +1114,7 @@ class RedeliverMessagesReply(_message.Message):
     def __init__(self, count: _Optional[int] = ...) -> None: ...
 
 class DiscardDeadLettersRequest(_message.Message):
-    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "ignore_case")
+    __slots__ = ("group", "topic", "message_id", "reason", "until_time_ms", "after", "limit", "dry_run", "ignore_case", "more_message_ids")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -1120,6 +1124,7 @@ class DiscardDeadLettersRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     IGNORE_CASE_FIELD_NUMBER: _ClassVar[int]
+    MORE_MESSAGE_IDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message_id: bytes
@@ -1129,10 +1134,11 @@ class DiscardDeadLettersRequest(_message.Message):
     limit: int
     dry_run: bool
     ignore_case: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., ignore_case: bool = ...) -> None: ...
+    more_message_ids: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message_id: _Optional[bytes] = ..., reason: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., after: _Optional[bytes] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., ignore_case: bool = ..., more_message_ids: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class HandledDeadLetters(_message.Message):
-    __slots__ = ("count", "next", "page", "time_ms", "overtaken_ids", "maybe_overtaken_ids", "checked", "left_out")
+    __slots__ = ("count", "next", "page", "time_ms", "overtaken_ids", "maybe_overtaken_ids", "checked", "left_out", "selected_ids", "lists_ids")
     COUNT_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     PAGE_FIELD_NUMBER: _ClassVar[int]
@@ -1141,6 +1147,8 @@ class HandledDeadLetters(_message.Message):
     MAYBE_OVERTAKEN_IDS_FIELD_NUMBER: _ClassVar[int]
     CHECKED_FIELD_NUMBER: _ClassVar[int]
     LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
+    SELECTED_IDS_FIELD_NUMBER: _ClassVar[int]
+    LISTS_IDS_FIELD_NUMBER: _ClassVar[int]
     count: int
     next: bytes
     page: bytes
@@ -1149,7 +1157,9 @@ class HandledDeadLetters(_message.Message):
     maybe_overtaken_ids: _containers.RepeatedScalarFieldContainer[bytes]
     checked: bool
     left_out: bool
-    def __init__(self, count: _Optional[int] = ..., next: _Optional[bytes] = ..., page: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., overtaken_ids: _Optional[_Iterable[bytes]] = ..., maybe_overtaken_ids: _Optional[_Iterable[bytes]] = ..., checked: bool = ..., left_out: bool = ...) -> None: ...
+    selected_ids: _containers.RepeatedScalarFieldContainer[bytes]
+    lists_ids: bool
+    def __init__(self, count: _Optional[int] = ..., next: _Optional[bytes] = ..., page: _Optional[bytes] = ..., time_ms: _Optional[int] = ..., overtaken_ids: _Optional[_Iterable[bytes]] = ..., maybe_overtaken_ids: _Optional[_Iterable[bytes]] = ..., checked: bool = ..., left_out: bool = ..., selected_ids: _Optional[_Iterable[bytes]] = ..., lists_ids: bool = ...) -> None: ...
 
 class DeadLetter(_message.Message):
     __slots__ = ("topic", "queue", "offset", "attempts", "reason", "time_ms", "message_id", "record", "overtaken")

@@ -35,9 +35,10 @@ from tallymq.txn.model.answers import DeadLetterInfo, QueueInfo, TopicInfo
 from tallymq.txn.model.commands import DiscardDeadLetters, RedriveDeadLetters
 from tallymq.txn.model.types import Overtaken, Reference, View
 from tallymq.txn.queries import lookup
-from tallymq.txn.queries.dead_letters import Criteria, select
+from tallymq.txn.queries.dead_letters import Criteria, by_frame, select
 
 PLACE = struct.Struct(">QIQQQ")
+MORE_IDS_MAX = LIMIT_MAX - 1
 REPLY_BYTES_MAX = 3 << 20
 _LETTER_BYTES = 320
 """The size of a listed dead letter without its reason and record, at most."""
@@ -58,6 +59,8 @@ class Selection(Struct, frozen=True):
     after: bytes = b""
     limit: int = 0
     ignore_case: bool = False
+    more_message_ids: tuple[bytes, ...] = ()
+    """They are apart from `message_id`, so that a leader which ignores them selects fewer dead letters, not all."""
 
 
 class Place(NamedTuple):
@@ -92,19 +95,25 @@ class Handled(Struct, frozen=True):
     maybe_overtaken_ids: Sequence[bytes] = ()
     checked: bool = False
     left_out: bool = False
+    selected_ids: Sequence[bytes] = ()
+    lists_ids: bool = False
 
 
 def selection_of(request: AnyRequest) -> Selection:
     """Decode a request."""
-    return Selection(*[getattr(request, name) for name in Selection.__struct_fields__])
+    fields = {name: getattr(request, name) for name in Selection.__struct_fields__ if name != "more_message_ids"}
+    return Selection(**fields, more_message_ids=tuple(getattr(request, "more_message_ids", ())))
 
 
 def check_selection(selection: Selection) -> Place:
     """Validate a selection and return its place. Raises Refused."""
     check_name(selection.group, "group")
     check_name(selection.topic, "topic")
-    if selection.message_id:
+    if selection.message_id or selection.more_message_ids:
         check_id(selection.message_id, "message_id")
+    check_range(len(selection.more_message_ids), 0, MORE_IDS_MAX, "the number of more_message_ids")
+    for each in selection.more_message_ids:
+        check_id(each, "more_message_ids")
     check_text(selection.reason, 0, REASON_BYTES_MAX, "reason")
     check_range(selection.until_time_ms, 0, TIME_MS_MAX, "until_time_ms")
     check_range(selection.limit, 1, LIMIT_MAX, "limit", zero=True)
@@ -128,11 +137,11 @@ class Page:
         guarded = (INBOX_PRUNED, REPAIR_HELD) if for_redrive and not selection.message_id else ()
         reason = selection.reason.casefold() if selection.ignore_case else selection.reason
         excluded = tuple(each for each in guarded if each not in reason)
-        criteria = Criteria(
-            selection.message_id, reason, selection.until_time_ms, place.run, excluded, selection.ignore_case
-        )
+        ids = (selection.message_id, *selection.more_message_ids) if selection.message_id else ()
+        criteria = Criteria(by_frame(ids), reason, selection.until_time_ms, place.run, excluded, selection.ignore_case)
         end, limit = place.stop or self._place.end, selection.limit or LIMIT_DEFAULT
         self.letters, self._stop = select(view, selection.group, queue, criteria, place.offset, end, limit)
+        self._selected_ids = [*map(_id_of, self.letters)] if selection.more_message_ids else None
         self._records: list[bytes] = []
         self._for_redrive, self._is_checked = for_redrive, False
         self._leaves_out = False
@@ -195,7 +204,10 @@ class Page:
         overtaken = [_id_of(each) for each in letters if each.overtaken is Overtaken.YES]
         unknown = [_id_of(each) for each in letters if each.overtaken is Overtaken.UNKNOWN]
         after = self._next(self._stop)
-        return Handled(count, after, page, time_ms, overtaken, unknown, self._is_checked, self._leaves_out)
+        handled = Handled(count, after, page, time_ms, overtaken, unknown, self._is_checked, self._leaves_out)
+        if self._selected_ids is None:
+            return handled
+        return structs.replace(handled, selected_ids=self._selected_ids, lists_ids=True)
 
     def _next(self, offset: int) -> bytes:
         run, queue, _, _, end = self._place

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from tallymq.exceptions import ConfigurationError
+from tallymq.exceptions import ConfigurationError, refusal_error
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.refusals import Error
 
 PAGE_MAX = 1_000
 PAGES_PER_S = 10
@@ -83,6 +84,8 @@ class Walk:
         """The number of dead letters in the finished pages that were left in place, because they may be overtaken."""
         self.count = 0
         """The number of dead letters in finished pages, even if a lost call or another operator handled them."""
+        self.found_ids: set[bytes] = set()
+        """Those of the request's ids that the finished pages had, even if they were left in place."""
         self.is_done = False
         self.time_ms = 0
         """The latest time at which a page was selected."""
@@ -100,8 +103,13 @@ class Walk:
         return max(self._handled_s + self._plan.count / self._rate - time.monotonic(), 0.0)
 
     def answered(self, reply: pb.HandledDeadLetters) -> None:
-        """Prepare the next request."""
+        """Prepare the next request. Raises Refused if the leader has ignored some of the ids."""
         request = self.request
+        if request.more_message_ids and not reply.lists_ids:
+            message = "A node is of an earlier release, which takes one id at a time."
+            error = refusal_error(Error.UPGRADE_UNFINISHED, message, "Give one id, or upgrade the nodes first.")
+            error.definite = request.dry_run
+            raise error
         if request.dry_run:
             self._plan, self.time_ms = reply, max(self.time_ms, reply.time_ms)
             self._slow_plans = self._slow_plans + 1 if time.monotonic() - self._handled_s > SLOW_PLAN_S else 0
@@ -126,6 +134,10 @@ class Walk:
     def _count_page(self, reply: pb.HandledDeadLetters) -> None:
         """Count a finished page. If `reply` answers a retry, it lacks the dead letters that the lost call handled."""
         plan = self._plan
+        if self.request.more_message_ids:
+            self.found_ids.update(plan.selected_ids)
+        elif self.request.message_id and plan.count + _flagged(plan):
+            self.found_ids.add(self.request.message_id)
         reply.left_out |= isinstance(self.request, pb.RedriveUnlessOvertakenRequest)
         if reply.left_out:
             self.count += max(plan.count + _flagged(plan) - _flagged(reply), reply.count)

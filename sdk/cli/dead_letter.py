@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
@@ -17,12 +18,12 @@ from tallymq.cli.delayed import LISTED_MAX
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Column, Item
+from tallymq.cli.progress import ProgressBar
 from tallymq.cli.record import letter_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
 from tallymq.proto import admin_pb2 as pb
 
 SHOWN_CHARACTERS = 60
-PROGRESS_S = 5.0
 
 
 def _row(item: Item) -> Item:
@@ -225,7 +226,8 @@ class _Removal:
             item, (Column("GROUP", "group"), Column("TOPIC", "topic"), Column(title.upper(), self._done))
         )
         self._warn(is_plan=self.dry_run)
-        if missing := [each.request.message_id for each in self._walks if self.ids and not each.count + each.left_out]:
+        found = {each for walk in self._walks for each in walk.found_ids}
+        if missing := [each for each in dict.fromkeys(self.ids) if each not in found]:
             unknown = _not_found(self.group, self.topic, missing)
             raise replace(unknown, exit=Exit.PARTLY_DONE, definite=None) if count else unknown
         if left_out and not (self.skip_overtaken or self.dry_run):
@@ -256,17 +258,19 @@ class _Removal:
         }
         # Leave those that arrived after the count.
         until_ms = max((walk.time_ms for walk in self._walks), default=None)
-        self._walks, self._overtakings, said_s = [], Overtakings(), time.monotonic()
-        for message_id in dict.fromkeys(self.ids or [b""]):
-            fields = selection | {"message_id": message_id, "until_time_ms": until_ms, "dry_run": dry_run}
-            request = self._request(fields)
-            self._walks.append(walk := Walk(request, self.rate, self._overtakings))
-            while not walk.is_done:
-                time.sleep(walk.pause_s)
-                (self._run.reader if walk.request.dry_run else self._run.writer).advance(walk)
-                if not dry_run and time.monotonic() - said_s > PROGRESS_S and not self._run.printer.for_programs:
-                    said_s = time.monotonic()
-                    self._run.printer.say(f"{self._count:,} {self._done} so far.")
+        self._walks = []
+        self._overtakings = Overtakings()
+        ids = [*dict.fromkeys(self.ids or [b""])]
+        title = "Counting" if dry_run else "Redriving" if self._done == "redriven" else "Deleting"
+        with closing(ProgressBar(self._run.printer, f"{title} the dead letters")) as bar:
+            for first in range(0, len(ids), PAGE_MAX):
+                named = {"message_id": ids[first], "more_message_ids": ids[first + 1 : first + PAGE_MAX]}
+                request = self._request(selection | named | {"until_time_ms": until_ms, "dry_run": dry_run})
+                self._walks.append(walk := Walk(request, self.rate, self._overtakings))
+                while not walk.is_done:
+                    time.sleep(walk.pause_s)
+                    (self._run.reader if walk.request.dry_run else self._run.writer).advance(walk)
+                    bar.advance(self._count)
         return self._count
 
     def _request(self, fields: dict[str, Any]) -> Request:

@@ -224,6 +224,8 @@ def requested() -> set[str]:
 REQUESTED = requested()
 LIST_MAX = {
     "SetZonesRequest.zones": NODES_MAX,
+    **{f"{rpc}Request.more_message_ids": dead_letters.MORE_IDS_MAX
+       for rpc in ("RedriveDeadLetters", "RedriveUnlessOvertaken", "DiscardDeadLetters")},
     "RedeliverMessagesRequest.offsets": validation.LIMIT_MAX,
     "Record.keys": batches.SEARCH_KEYS_MAX, "Record.headers": batches.HEADERS_MAX,
     "RecordBatch.records": validation.RECORDS_MAX, "BatchHeader.record_lengths": validation.RECORDS_MAX,

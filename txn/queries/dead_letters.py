@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from tallymq.txn.consumption.dead_letter import record_at
 from tallymq.txn.consumption.group import present
@@ -28,13 +29,22 @@ class Criteria(Struct, frozen=True):
     with one of `excluded_reasons`.
     """
 
-    message_id: bytes = b""
+    positions: Mapping[bytes, Sequence[int]] | None = None
+    """The wanted ids, as `by_frame` returns them."""
     reason: str = ""
     until_ms: int = 0
     redrive_id: int = 0
     excluded_reasons: tuple[str, ...] = ()
     ignore_case: bool = False
     """If it is set, `reason` must be casefolded."""
+
+
+def by_frame(message_ids: Iterable[bytes]) -> dict[bytes, list[int]]:
+    """Return the sorted positions of messages by frame, so that a scan costs the same however many it looks for."""
+    found: dict[bytes, list[int]] = {}
+    for each in sorted(set(message_ids), key=keys.position_in_frame):
+        found.setdefault(each[keys.MESSAGE_FRAME], []).append(keys.position_in_frame(each))
+    return found
 
 
 def select(
@@ -99,8 +109,8 @@ def _matching(queue: QueueInfo, dead: DeadState, criteria: Criteria, start: int)
         return
     passed = max(start - dead.first_offset, 0)
     letters = bits.unpack(dead.outstanding) >> passed << passed
-    if criteria.message_id:
-        letters &= _bit_of(dead, criteria.message_id)
+    if criteria.positions:
+        letters &= _bits_of(dead, criteria.positions.get(keys.half_part(source.instance, source.sequence), ()))
     for number in bits.numbers(letters):
         offset = dead.first_offset + number
         record = record_at(entry, offset)
@@ -108,14 +118,19 @@ def _matching(queue: QueueInfo, dead: DeadState, criteria: Criteria, start: int)
         yield DeadLetterInfo(queue.topic, queue.queue, offset, dead.attempts, dead.reason, dead.time_ms, *place)
 
 
-def _bit_of(dead: DeadState, message_id: bytes) -> int:
-    """Return the bit that a message would have among these dead letters, or 0."""
+def _bits_of(dead: DeadState, positions: Sequence[int]) -> int:
+    """Return the bits that some messages of their frame would have among these dead letters. `positions` is sorted."""
+    if not positions:
+        return 0
     entry, source = dead.entry, dead.entry.source
-    record = keys.position_in_frame(message_id) - source.first_position
-    if message_id[keys.MESSAGE_FRAME] != keys.half_part(source.instance, source.sequence) or record < 0:
-        return 0
     selected = bits.unpack(entry.selected) if entry.selected else bits.full(source.reference.count)
-    if not selected >> record & 1:
-        return 0
-    number = entry.first_offset + (selected & bits.full(record)).bit_count() - dead.first_offset
-    return 1 << number if number >= 0 else 0
+    last_offset = dead.first_offset + bits.unpack(dead.outstanding).bit_length() - 1
+    # One frame may have a value for each of its messages, so look only at the positions within this one.
+    begin = bisect_left(positions, source.first_position + record_at(entry, dead.first_offset))
+    end = bisect_right(positions, source.first_position + record_at(entry, last_offset))
+    found = 0
+    for position in positions[begin:end]:
+        record = position - source.first_position
+        if selected >> record & 1:
+            found |= 1 << (entry.first_offset + (selected & bits.full(record)).bit_count() - dead.first_offset)
+    return found

@@ -4843,9 +4843,11 @@ type RedriveDeadLettersRequest struct {
 	// Also redrive those that a later message of their key has overtaken, or may have.
 	IncludeOvertaken bool `protobuf:"varint,9,opt,name=include_overtaken,json=includeOvertaken,proto3" json:"include_overtaken,omitempty"`
 	// True: `reason` matches in any letter case.
-	IgnoreCase    bool `protobuf:"varint,10,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	IgnoreCase bool `protobuf:"varint,10,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
+	// With message_id: these messages too. See `lists_ids` in the reply. [0 to 999 elements; id, 16 bytes]
+	MoreMessageIds [][]byte `protobuf:"bytes,11,rep,name=more_message_ids,json=moreMessageIds,proto3" json:"more_message_ids,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RedriveDeadLettersRequest) Reset() {
@@ -4948,6 +4950,13 @@ func (x *RedriveDeadLettersRequest) GetIgnoreCase() bool {
 	return false
 }
 
+func (x *RedriveDeadLettersRequest) GetMoreMessageIds() [][]byte {
+	if x != nil {
+		return x.MoreMessageIds
+	}
+	return nil
+}
+
 // Like RedriveDeadLettersRequest, but a dead letter stays unless it is OVERTAKEN_NO, also without key order.
 type RedriveUnlessOvertakenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4968,9 +4977,11 @@ type RedriveUnlessOvertakenRequest struct {
 	// Only count them.
 	DryRun bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// True: `reason` matches in any letter case.
-	IgnoreCase    bool `protobuf:"varint,9,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	IgnoreCase bool `protobuf:"varint,9,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
+	// With message_id: these messages too. See `lists_ids` in the reply. [0 to 999 elements; id, 16 bytes]
+	MoreMessageIds [][]byte `protobuf:"bytes,10,rep,name=more_message_ids,json=moreMessageIds,proto3" json:"more_message_ids,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RedriveUnlessOvertakenRequest) Reset() {
@@ -5064,6 +5075,13 @@ func (x *RedriveUnlessOvertakenRequest) GetIgnoreCase() bool {
 		return x.IgnoreCase
 	}
 	return false
+}
+
+func (x *RedriveUnlessOvertakenRequest) GetMoreMessageIds() [][]byte {
+	if x != nil {
+		return x.MoreMessageIds
+	}
+	return nil
 }
 
 // Lists a page of a queue's messages, without their bodies, with what has become of each for a group. One call covers at
@@ -6225,9 +6243,11 @@ type DiscardDeadLettersRequest struct {
 	// Only count them.
 	DryRun bool `protobuf:"varint,8,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// True: `reason` matches in any letter case.
-	IgnoreCase    bool `protobuf:"varint,9,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	IgnoreCase bool `protobuf:"varint,9,opt,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
+	// With message_id: these messages too. See `lists_ids` in the reply. [0 to 999 elements; id, 16 bytes]
+	MoreMessageIds [][]byte `protobuf:"bytes,10,rep,name=more_message_ids,json=moreMessageIds,proto3" json:"more_message_ids,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *DiscardDeadLettersRequest) Reset() {
@@ -6323,6 +6343,13 @@ func (x *DiscardDeadLettersRequest) GetIgnoreCase() bool {
 	return false
 }
 
+func (x *DiscardDeadLettersRequest) GetMoreMessageIds() [][]byte {
+	if x != nil {
+		return x.MoreMessageIds
+	}
+	return nil
+}
+
 // The result of redriving or deleting a page. Repeat the call until `next` is empty, even if `count` is 0.
 type HandledDeadLetters struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6342,7 +6369,11 @@ type HandledDeadLetters struct {
 	// Whether these two lists are complete. False for a deletion.
 	Checked bool `protobuf:"varint,7,opt,name=checked,proto3" json:"checked,omitempty"`
 	// Whether those in the two lists stay dead letters. Otherwise they were redriven, and `count` includes them.
-	LeftOut       bool `protobuf:"varint,8,opt,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
+	LeftOut bool `protobuf:"varint,8,opt,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"`
+	// With `lists_ids`: all selected dead letters of this page, also those left out. [0 to 1,000 elements; id, 16 bytes]
+	SelectedIds [][]byte `protobuf:"bytes,9,rep,name=selected_ids,json=selectedIds,proto3" json:"selected_ids,omitempty"`
+	// True if the request has more_message_ids, unless the leader is of 0.10.0, which selects only message_id.
+	ListsIds      bool `protobuf:"varint,10,opt,name=lists_ids,json=listsIds,proto3" json:"lists_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6429,6 +6460,20 @@ func (x *HandledDeadLetters) GetChecked() bool {
 func (x *HandledDeadLetters) GetLeftOut() bool {
 	if x != nil {
 		return x.LeftOut
+	}
+	return false
+}
+
+func (x *HandledDeadLetters) GetSelectedIds() [][]byte {
+	if x != nil {
+		return x.SelectedIds
+	}
+	return nil
+}
+
+func (x *HandledDeadLetters) GetListsIds() bool {
+	if x != nil {
+		return x.ListsIds
 	}
 	return false
 }
@@ -20683,7 +20728,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"ignoreCase\"g\n" +
 	"\x16BrowseDeadLettersReply\x129\n" +
 	"\fdead_letters\x18\x01 \x03(\v2\x16.tallymq.v1.DeadLetterR\vdeadLetters\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\fR\x04next\"\xb5\x02\n" +
+	"\x04next\x18\x02 \x01(\fR\x04next\"\xdf\x02\n" +
 	"\x19RedriveDeadLettersRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -20697,7 +20742,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x11include_overtaken\x18\t \x01(\bR\x10includeOvertaken\x12\x1f\n" +
 	"\vignore_case\x18\n" +
 	" \x01(\bR\n" +
-	"ignoreCase\"\x8c\x02\n" +
+	"ignoreCase\x12(\n" +
+	"\x10more_message_ids\x18\v \x03(\fR\x0emoreMessageIds\"\xb6\x02\n" +
 	"\x1dRedriveUnlessOvertakenRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -20709,7 +20755,9 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x17\n" +
 	"\adry_run\x18\b \x01(\bR\x06dryRun\x12\x1f\n" +
 	"\vignore_case\x18\t \x01(\bR\n" +
-	"ignoreCase\"\xd5\x01\n" +
+	"ignoreCase\x12(\n" +
+	"\x10more_message_ids\x18\n" +
+	" \x03(\fR\x0emoreMessageIds\"\xd5\x01\n" +
 	"\x10ScanGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x14\n" +
@@ -20818,7 +20866,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\aoffsets\x18\x05 \x03(\x04R\aoffsets\x12\x1b\n" +
 	"\tskip_held\x18\x06 \x01(\bR\bskipHeld\".\n" +
 	"\x16RedeliverMessagesReply\x12\x14\n" +
-	"\x05count\x18\x01 \x01(\rR\x05count\"\x88\x02\n" +
+	"\x05count\x18\x01 \x01(\rR\x05count\"\xb2\x02\n" +
 	"\x19DiscardDeadLettersRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1d\n" +
@@ -20830,7 +20878,9 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05limit\x18\a \x01(\rR\x05limit\x12\x17\n" +
 	"\adry_run\x18\b \x01(\bR\x06dryRun\x12\x1f\n" +
 	"\vignore_case\x18\t \x01(\bR\n" +
-	"ignoreCase\"\xf5\x01\n" +
+	"ignoreCase\x12(\n" +
+	"\x10more_message_ids\x18\n" +
+	" \x03(\fR\x0emoreMessageIds\"\xb5\x02\n" +
 	"\x12HandledDeadLetters\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x12\n" +
@@ -20839,7 +20889,10 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\rovertaken_ids\x18\x05 \x03(\fR\fovertakenIds\x12.\n" +
 	"\x13maybe_overtaken_ids\x18\x06 \x03(\fR\x11maybeOvertakenIds\x12\x18\n" +
 	"\achecked\x18\a \x01(\bR\achecked\x12\x19\n" +
-	"\bleft_out\x18\b \x01(\bR\aleftOut\"\x9d\x02\n" +
+	"\bleft_out\x18\b \x01(\bR\aleftOut\x12!\n" +
+	"\fselected_ids\x18\t \x03(\fR\vselectedIds\x12\x1b\n" +
+	"\tlists_ids\x18\n" +
+	" \x01(\bR\blistsIds\"\x9d\x02\n" +
 	"\n" +
 	"DeadLetter\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +

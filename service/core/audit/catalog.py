@@ -30,6 +30,7 @@ RECORDED = frozenset(
         *("client_address", "peer_address", "version", "changes", "grants", "mode", "administrator", "id", "key_id"),
         *("expires_ms", "kind", "skip_held", "beside", "ignore_case"),
         *("delayed", "since_time_ms", "before_time_ms", "first_offset", "end_offset", "like", "until_offset"),
+        "more_message_ids",
     }
 )
 """The arguments, and fields of arguments, that a record shows. None of them may hold a secret or a message body."""
@@ -40,6 +41,8 @@ _NAMED_VALUES: dict[str, Callable[[Any], str]] = {
     "mode": lambda value: AuthMode(value).name.lower(),
     "grants": lambda grants: ",".join(f"{each.permission}:{each.kind}:{each.pattern}".rstrip(":") for each in grants),
     "zones": lambda zones: ",".join(f"{each.node}:{_text(each.zone)}" for each in zones),
+    # The count comes first, because a record has room for only some of the ids.
+    "more_message_ids": lambda ids: f"{len(ids)}:{','.join(each.hex() for each in ids)}",
     "changes": lambda changes: ",".join(f"{name}:{value}" for name, value in changes.items()),
 }
 """How to show values that a use case has validated by the time it acts."""

@@ -86,7 +86,7 @@ def _route(
     verb, path = line.split()
     method = _METHODS[name]
     in_path = re.findall(r"{(\w+)}", path)
-    fields = method.input_type.fields
+    fields = transcoding.fields_of(method.input_type)
     in_body = [each for each in fields if each.name not in in_path and verb in ("PUT", "POST", "PATCH")]
     in_url = [each for each in fields if each not in in_body]
 

@@ -38,6 +38,8 @@ _REQUEST_SCALARS = {
 _HEX_TYPES = (FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_FIXED64)
 _RECORD = messaging_pb2.Record.DESCRIPTOR
 _COMPRESSIONS = {messaging_pb2.COMPRESSION_ZSTD: "zstd", messaging_pb2.COMPRESSION_LZ4: "lz4"}
+_GRPC_ONLY = frozenset(("with_topics", "read_topics", "more_message_ids", "selected_ids", "lists_ids"))
+"""The fields with which the command line saves calls. The HTTP API does not have them."""
 _DECLARATION = re.compile(r"((?:^ *//.*\n)+)(?:(?:message|enum|service) (\w+)| +rpc (\w+)|.* (\w+) = \d+;)", re.M)
 
 
@@ -50,6 +52,12 @@ def comments() -> dict[str, str]:
         owner = declared or owner
         found[declared or f"{owner}.{method or member}"] = " ".join(comment.replace("//", "").split())
     return found
+
+
+@cache
+def fields_of(descriptor: Descriptor) -> list[Descriptor]:
+    """Return the fields of a message that its JSON form has."""
+    return [each for each in descriptor.fields if each.name not in _GRPC_ONLY]
 
 
 def request_type(name: str, fields: Collection[Descriptor], required: Collection[str] = ()) -> type[Struct]:
@@ -67,7 +75,7 @@ def reply_type(descriptor: Descriptor) -> type[Struct]:
     """Return the JSON type of a message in a reply."""
     if descriptor is _RECORD:
         return Content
-    members = [(each.name, _described(each, _reply_field_type(each))) for each in descriptor.fields]
+    members = [(each.name, _described(each, _reply_field_type(each))) for each in fields_of(descriptor)]
     members += [(STRING_FORMS[each.name], StringForm) for each in descriptor.fields if each.name in STRING_FORMS]
     return msgspec.defstruct(descriptor.name, members, namespace={"__doc__": comments().get(descriptor.name)})
 
@@ -111,7 +119,7 @@ def to_json(message: Any) -> object:  # noqa: ANN401 - any protobuf message
     if message.DESCRIPTOR is _RECORD:
         return Content(**record_fields(message))
     reply: dict[str, object] = {}
-    for field in message.DESCRIPTOR.fields:
+    for field in fields_of(message.DESCRIPTOR):
         value = getattr(message, field.name)
         if field.is_repeated:
             reply[field.name] = [_value_to_json(field, each) for each in value]

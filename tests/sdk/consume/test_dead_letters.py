@@ -102,3 +102,26 @@ def test_the_list_escapes_only_the_start_of_a_body_and_goes_on_over_pages(cluste
     assert [line.split()[-1] for line in listed.out.splitlines()[1:]] == ["\\n" * 28 + "\\..."] * 4
     assert "continue with --after" in listed.err
     assert max(escaped) < 1_000
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("verb", "done"), [("redrive", "redriven"), ("delete", "deleted")])
+def test_many_ids_take_one_walk_and_the_missing_ones_are_named(cluster, topic, bare_cli, monkeypatch, verb, done):
+    walks = []
+    monkeypatch.setattr("tallymq.cli.dead_letter.Walk", lambda *given: walks.append(Walk(*given)) or walks[-1])
+    with Tally(cluster.url) as tally:
+        ids = kill(tally, topic, topic, 12)
+        wait_dead(tally, topic, topic, 12)
+        chosen = [word for each in ("ab" * 16, *ids[:8], ids[0]) for word in ("--id", each)]
+        words = ("dead-letter", verb, topic, topic, *chosen, "--yes", "-o", "json")
+        partly = bare_cli("--server", cluster.addresses, *words)
+        left = tally.admin.list_dead_letters(topic, topic)
+    assert (partly.code, partly.data[done], len(walks)) == (7, 8, 1)
+    assert f"no dead letter {'ab' * 16} on" in partly.error["message"]
+    assert sorted(each.message.id for each in left) == sorted(ids[8:])
+
+
+def test_a_leader_that_ignores_further_ids_stops_the_walk():
+    walk = Walk(pb.DiscardDeadLettersRequest(message_id=bytes(16), more_message_ids=[b"a" * 16]))
+    with pytest.raises(exceptions.Refused, match="one id at a time"):
+        walk.answered(pb.HandledDeadLetters(count=1))
