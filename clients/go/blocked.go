@@ -15,8 +15,7 @@ import (
 
 const (
 	blockedMax = 10_000
-	// delayPerBlocked limits the delay of a few messages. At one try in this time, MySQL's short wait takes a quarter
-	// of a worker.
+	// delayPerBlocked limits the delay of a few messages, whose tries cost little.
 	delayPerBlocked = 4 * time.Second
 	// blockedKept is how long after its delay a message still counts as blocked. Another consumer may have got it.
 	blockedKept = 30 * time.Second
@@ -40,7 +39,9 @@ type blockedMessages struct {
 	byID      map[ID]*block
 	waryUntil time.Time
 	lookedUp  time.Time
-	warned    time.Time
+	// watched is the message whose blocker is being looked up, until its handler is called.
+	watched ID
+	warned  time.Time
 	// named are the sessions in the latest warning.
 	named []int64
 }
@@ -51,6 +52,8 @@ type block struct {
 	since, until time.Time
 	expires      time.Time
 	sessions     []int64
+	// wasSuspect makes the block a problem from its first try, because the holder has outlasted a lease already.
+	wasSuspect bool
 }
 
 func newBlockedMessages(db *database, place tables.Inbox) *blockedMessages {
@@ -59,12 +62,11 @@ func newBlockedMessages(db *database, place tables.Inbox) *blockedMessages {
 
 // run calls try with the bound for a message. If that is blocked, it returns a postponement.
 func (b *blockedMessages) run(ctx context.Context, m *Delivery, try func(tables.Bound) error) error {
-	began := time.Now()
-	bound, looksUp := b.plan(m, began)
+	bound, known, looksUp := b.plan(m, time.Now())
 	if looksUp {
 		ctx, cancel := context.WithTimeout(ctx, tables.LongWait)
 		defer cancel()
-		go b.lookUp(ctx, m.ID)
+		go b.lookUp(ctx, m.ID, known)
 	}
 	err := try(bound)
 	b.mu.Lock()
@@ -74,7 +76,7 @@ func (b *blockedMessages) run(ctx context.Context, m *Delivery, try func(tables.
 		return err
 	}
 	now := time.Now()
-	delay := b.add(m.ID, began, now)
+	delay := b.add(m.ID, known, now)
 	warning := b.dueWarning(now)
 	b.mu.Unlock()
 	if warning != "" {
@@ -83,8 +85,8 @@ func (b *blockedMessages) run(ctx context.Context, m *Delivery, try func(tables.
 	return &verdict{cause: err, delay: delay, keepsAttempt: true}
 }
 
-// plan returns the bound of a try, and whether to look for the blocker meanwhile.
-func (b *blockedMessages) plan(m *Delivery, now time.Time) (bound tables.Bound, looksUp bool) {
+// plan returns the bound of a try, what is known of its message, and whether to look for the blocker meanwhile.
+func (b *blockedMessages) plan(m *Delivery, now time.Time) (bound tables.Bound, known *block, looksUp bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.dropExpired(now)
@@ -95,22 +97,46 @@ func (b *blockedMessages) plan(m *Delivery, now time.Time) (bound tables.Bound, 
 	// A saga's later phase may overtake an action whose worker is lost.
 	isWary := now.Before(b.waryUntil) || m.participation != nil && m.participation.Phase != SagaAction
 	bound = tables.Bound{Wait: tables.LongWait, SetsSession: isWary && b.db.lacksSetStatement.Load()}
-	if known := b.byID[m.ID]; known != nil && now.Sub(known.since) >= lookUpAfter && now.Sub(b.lookedUp) >= lookUpInterval {
-		b.lookedUp = now
-		return bound, true
+	if known = b.byID[m.ID]; known == nil {
+		known = &block{since: now, wasSuspect: m.batch.Suspect}
 	}
-	// A lost machine blocks many messages, and each would otherwise take a worker for the whole wait.
-	if len(b.byID) > 0 {
+	switch {
+	case len(b.byID) == 0:
+		// This try waits long anyway, so a look-up delays nothing.
+		looksUp = known.wasSuspect && b.db.dialect != tables.SQLite
+	case now.Sub(known.since) >= lookUpAfter && now.Sub(b.lookedUp) >= lookUpInterval:
+		b.lookedUp = now
+		looksUp = true
+	default:
+		// A lost machine blocks many messages, and each would otherwise take a worker for the whole wait.
 		bound.Wait = tables.ShortWait
 	}
-	return bound, false
+	if looksUp {
+		b.watched = m.ID
+	}
+	return bound, known, looksUp
+}
+
+// noteCall ends the look-up for a message that has got its rows.
+func (b *blockedMessages) noteCall(id ID) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.watched == id {
+		b.watched = ID{}
+	}
+}
+
+func (b *blockedMessages) isWatched(id ID) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.watched == id
 }
 
 // lookUp asks the database who blocks a message, which it knows only during the wait. Without a free connection or the
 // grants, the blocker stays unknown.
-func (b *blockedMessages) lookUp(ctx context.Context, id ID) {
+func (b *blockedMessages) lookUp(ctx context.Context, id ID, known *block) {
 	var sessions []int64
-	for len(sessions) == 0 && sleep(ctx, lookUpPause) {
+	for len(sessions) == 0 && sleep(ctx, lookUpPause) && b.isWatched(id) {
 		if err := b.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
 			sessions, err = conn.Blockers(ctx, !b.db.lacksSetStatement.Load())
 			return err
@@ -120,20 +146,15 @@ func (b *blockedMessages) lookUp(ctx context.Context, id ID) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if known := b.byID[id]; known != nil {
-		known.sessions = sessions
-	}
+	known.sessions = sessions
 }
 
 // add records a blocked try, and returns the delay before the next. The caller holds b.mu.
-func (b *blockedMessages) add(id ID, began, now time.Time) time.Duration {
-	if b.byID[id] == nil {
-		if len(b.byID) == blockedMax {
-			delete(b.byID, b.oldest())
-		}
-		b.byID[id] = &block{since: began}
+func (b *blockedMessages) add(id ID, known *block, now time.Time) time.Duration {
+	if b.byID[id] == nil && len(b.byID) == blockedMax {
+		delete(b.byID, b.oldest())
 	}
-	known := b.byID[id]
+	b.byID[id] = known
 	// Only time tells a short lock from a lost worker. So a key waits at most a third longer than its lock lasts.
 	backoff := min(now.Sub(known.since)/3, time.Duration(len(b.byID))*delayPerBlocked)
 	delay := min(max(time.Second, backoff), 30*time.Second)
@@ -177,7 +198,7 @@ func (b *blockedMessages) describe(now time.Time) (problem string, sessions []in
 	b.dropExpired(now)
 	isLasting := false
 	for _, known := range b.byID {
-		isLasting = isLasting || known.until.Sub(known.since) >= blockedLong
+		isLasting = isLasting || known.wasSuspect || known.until.Sub(known.since) >= blockedLong
 		sessions = append(sessions, known.sessions...)
 	}
 	if !isLasting {

@@ -23,7 +23,7 @@ func TestBlockedMessageWaitsForAThirdOfItsBlock(t *testing.T) {
 		began := time.Now()
 		var delay time.Duration
 		for number := range each.count {
-			delay = blocked.add(ID{byte(number), byte(number >> 8)}, began, began.Add(each.blocked))
+			delay = blocked.add(ID{byte(number), byte(number >> 8)}, &block{since: began}, began.Add(each.blocked))
 		}
 		if delay != each.wanted {
 			t.Errorf("%s: the delay is %v, but should be %v", each.name, delay, each.wanted)

@@ -26,7 +26,7 @@ from tallymq._inbox.sql import blockers
 log = logging.getLogger("tallymq")
 
 REPORT_S = 10.0
-"""Health and the log name a message that has been blocked for this long."""
+"""Health and the log name a message that has been blocked for this long, and a blocked suspect at once."""
 LOOK_UP_AFTER_S = 8.0
 """With the long wait, a try that begins then ends just as the message is reported."""
 LOOK_UP_INTERVAL_S = 15.0
@@ -40,7 +40,7 @@ SPLIT_S = 5.0
 DELAY_S_MIN = 1.0
 DELAY_S_MAX = 30.0
 DELAY_S_PER_MESSAGE = 4.0
-"""Limits the delay of a few messages. At one try in this time, MySQL's short wait takes a quarter of a worker."""
+"""Limits the delay of a few messages, whose tries cost little."""
 KEPT_S = 30.0
 """How long a message is remembered after it was due. Another consumer may have got it."""
 MESSAGES_MAX = 10_000
@@ -77,11 +77,13 @@ class _State(Enum):
 class _Entry:
     """One blocked message. Its times are on the monotonic clock.
 
-    It is *recent* at first, and *lasting* once it has been blocked for REPORT_S. It never becomes recent again. In
-    either state it *expires* if its next try does not come, and is then neither counted nor reported.
+    It is *recent* at first, and *lasting* once it has been blocked for REPORT_S. A suspect is lasting from its first
+    try, because the holder of its rows has outlasted a lease already. It never becomes recent again. In either state it
+    *expires* if its next try does not come, and is then neither counted nor reported.
     """
 
     since: float
+    was_suspect: bool
     blocked_s: float = 0.0
     """From `since` to the end of the last try."""
     expiry_time: float = math.inf
@@ -90,7 +92,7 @@ class _Entry:
 
     @property
     def is_lasting(self) -> bool:
-        return self.blocked_s >= REPORT_S
+        return self.was_suspect or self.blocked_s >= REPORT_S
 
     def has_expired(self, now: float) -> bool:
         return now >= self.expiry_time
@@ -110,6 +112,8 @@ class BlockedMessages:
         self._look_ups: set[asyncio.Task[None]] = set()
         self._warn_time = 0.0
         self._warned_sessions: set[int] = set()
+        self.was_suspect_blocked = False
+        """Whether the latest try of a suspect was blocked. The next suspect may then be of the same lost batch."""
 
     def trying(self, bound: Bound, works: Sequence[Work]) -> AbstractContextManager[None]:
         """Surround a call of the handler. If it raises Blocked for one message, set that error's delay."""
@@ -123,13 +127,19 @@ class BlockedMessages:
         state = self._state(began)
         if state is not _State.BLOCKED:
             self._entries.clear()
-        look_up = self._start_look_up(works, began)
+        entry = self._entries.get(works[0].message.id)
+        if entry is None or entry.has_expired(began):
+            entry = _Entry(since=began, was_suspect=works[0].suspect)
+        is_look_up = len(works) == 1 and self._take_look_up(entry, state, began)
+        look_up = self._start_look_up(entry, bound) if is_look_up else None
         bound.is_wary = state is not _State.CLEAR
         bound.wait = SHORT if state is _State.BLOCKED and look_up is None else LONG
+        self.was_suspect_blocked &= not works[0].suspect
         try:
             yield
         except Blocked as error:
-            self._note(works, error, began)
+            self.was_suspect_blocked |= works[0].suspect
+            self._note(works, entry, error, began)
             raise
         except Exception:
             self._forget(works)
@@ -152,7 +162,7 @@ class BlockedMessages:
             if not self._entries:
                 self._blocked_until = 0.0
 
-    def _note(self, works: Sequence[Work], error: Blocked, began: float) -> None:
+    def _note(self, works: Sequence[Work], entry: _Entry, error: Blocked, began: float) -> None:
         now = monotonic()
         self._dialect = error.dialect
         self._wary_until = now + WARY_S
@@ -160,7 +170,7 @@ class BlockedMessages:
         if len(works) > 1:
             return
         self._entries = {name: each for name, each in self._entries.items() if not each.has_expired(began)}
-        entry = self._entries.setdefault(works[0].message.id, _Entry(since=began))
+        self._entries[works[0].message.id] = entry
         if len(self._entries) > MESSAGES_MAX:
             del self._entries[next(iter(self._entries))]
         entry.blocked_s = now - entry.since
@@ -174,21 +184,32 @@ class BlockedMessages:
             self._warned_sessions = {session for each in self._entries.values() for session in each.sessions}
             log.warning("%s", *self.problems())
 
-    def _start_look_up(self, works: Sequence[Work], now: float) -> asyncio.Task[None] | None:
-        """Look for the blocking session during this try, if that is due. Databases tell only while somebody waits."""
-        entry = self._entries.get(works[0].message.id) if len(works) == 1 else None
-        if entry is None or now - entry.since < LOOK_UP_AFTER_S or now < self._look_up_time:
-            return None
+    def _take_look_up(self, entry: _Entry, state: _State, now: float) -> bool:
+        """Return whether this try looks for the blocking session. Databases tell only while somebody waits."""
+        if state is not _State.BLOCKED:
+            # This try waits long anyway, so a look-up delays nothing.
+            return entry.was_suspect
+        if not entry.blocked_s or now - entry.since < LOOK_UP_AFTER_S or now < self._look_up_time:
+            return False
         self._look_up_time = now + LOOK_UP_INTERVAL_S
-        task = asyncio.create_task(self._look_up(entry))
+        return True
+
+    def _start_look_up(self, entry: _Entry, bound: Bound) -> asyncio.Task[None]:
+        task = asyncio.create_task(self._look_up(entry, bound))
         self._look_ups.add(task)
         task.add_done_callback(self._look_ups.discard)
         return task
 
-    async def _look_up(self, entry: _Entry) -> None:
+    async def _look_up(self, entry: _Entry, bound: Bound) -> None:
+        # Most suspects are not blocked, and then need no second connection.
+        await asyncio.sleep(POLL_S)
+        while not bound.is_waiting:  # noqa: ASYNC110 - a worker's thread sets it
+            await asyncio.sleep(POLL_S)
         try:
             async with opened(self._spec.source) as database:
-                while not (sessions := await database.run(blockers.find)):  # noqa: ASYNC110 - it polls a server
+                while not (sessions := await database.run(blockers.find)):
+                    if not bound.is_waiting:
+                        return
                     await asyncio.sleep(POLL_S)
                 entry.sessions = sessions
         except Exception as error:  # noqa: BLE001 - such as a missing grant; the report then says whom to ask

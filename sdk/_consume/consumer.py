@@ -27,6 +27,7 @@ from tallymq._consume.leases import Nack, cut_reason
 from tallymq._consume.received import Work
 from tallymq._consume.spec import ConsumerSpec, Outcome
 from tallymq._db.tables import probe
+from tallymq._inbox.bound import Blocked
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Health, Message, Postpone, Reject, RetryLater, RunningHandler
@@ -328,6 +329,7 @@ class Consumer:
         slow = loop.call_later(self._spec.lease_ms / 1000, self._on_lease_overrun, worker, works[0], slot)
         try:
             if works[0].suspect:
+                await self._require_free_rows(worker, works[0])
                 await self._buffer.extend(works[0].shard, works, begin_attempt=True)
                 check_wanted()
             began = monotonic()
@@ -342,6 +344,24 @@ class Consumer:
             for work in works:
                 # A blocking handler that close() has abandoned is still running in its thread.
                 work.running = worker.is_in_handler
+
+    async def _require_free_rows(self, worker: Worker, suspect: Work) -> None:
+        """After a blocked suspect, raise Blocked for the next one before its attempt begins.
+
+        A lost batch has hundreds of suspects, which all come before any new message. To begin an attempt and to end it
+        would cost each of them two commits of the broker in a row.
+        """
+        if not self._blocked.was_suspect_blocked:
+            return
+        try:
+            with self._blocked.trying(worker.bound, [suspect]):
+                await worker.try_claim(suspect.message)
+        except Blocked:
+            # No crash can use its attempt now, so its outcome need not be awaited.
+            suspect.suspect = False
+            raise
+        except Exception as error:  # noqa: BLE001 - the call that follows meets it too, and knows what it means
+            log.debug("Could not test the rows of message %s: %s", suspect.message.id, describe_error(error))
 
     def _on_lease_overrun(self, worker: Worker, work: Work, slot: Slot) -> None:
         """A call has outlasted its lease and may never return: let other calls stop waiting for it, and warn."""

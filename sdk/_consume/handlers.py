@@ -444,6 +444,14 @@ class Worker:
         """Raise the driver's error if the table of key locks is missing."""
         await self._run(lambda _inbox, _dialect: probe_key_locks(), commit=False)
 
+    async def try_claim(self, message: Message) -> None:
+        """Claim a message and roll back. Raises Blocked, StaleAttempt and the driver's error."""
+
+        def claim(inbox: Inbox, dialect: str) -> Plain:
+            yield from inbox.claims(dialect, [message])
+
+        await self._run(claim, commit=False)
+
     async def probe_claim(self, template: Message) -> BaseException | None:
         """Return the error that would keep any message like `template` from being claimed now, or None.
 
@@ -451,12 +459,8 @@ class Worker:
         missing the client's tables from a problem with one message, such as another consumer holding its row.
         """
         probe = replace(template, id=secrets.token_hex(16), outbox_id="", key_hash=secrets.randbits(63))
-
-        def claim(inbox: Inbox, dialect: str) -> Plain:
-            yield from inbox.claims(dialect, [probe])
-
         try:
-            await self._run(claim, commit=False)
+            await self.try_claim(probe)
         except StaleAttempt:
             # The database answered.
             return None

@@ -9,8 +9,8 @@ _MYSQL_NOT_COMMITTED = {1062, 1205, 1213}
 SQLITE_BUSY, SQLITE_READONLY = 5, 8
 _SQLITE_NOT_COMMITTED = {SQLITE_BUSY, 6, 13, 19}
 """A busy database, a locked table, a full disk and a violated constraint."""
-_TIMEOUTS = {"55P03", "57014", 1205, 1969, 3024}
-"""Lock and statement timeouts."""
+_TIMEOUTS = {"55P03", "57014", 1205, 1969, 3024, 3572}
+"""Lock and statement timeouts, and a lock that NOWAIT has not got."""
 _DUPLICATE_KEYS = {"23505", 1062, 1586}
 _SQLITE_DUPLICATE_KEYS = {1555, 2067}
 _READ_ONLY = {"25006", 1290, 1792, 1836}

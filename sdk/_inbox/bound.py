@@ -6,12 +6,13 @@ statements keep the limit that they had.
 - PostgreSQL reads `lock_timeout` when a wait begins, so one statement can lower it, wait, and restore it.
 - MariaDB takes a limit for one statement, in a comment that MySQL ignores.
 - MySQL has only the session's limit. Lowering and restoring it costs two round trips, so that is done only when a block
-  is likely. Otherwise the server's own limit ends the wait.
+  is likely. Otherwise the server's own limit ends the wait. The least limit is a second, so a short wait first tests
+  the rows with NOWAIT, which only a SELECT can have.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import ContextVar
 from typing import NamedTuple, TypeVar
@@ -46,6 +47,10 @@ _SAVE_ONCE = (
     "set_config('tallymq.lock_timeout', current_setting('lock_timeout'), true))"
 )
 _RESTORE_ON_MYSQL = Statement("SET innodb_lock_wait_timeout = @tallymq_wait")
+_BEFORE_PROBES = Statement("SAVEPOINT tallymq_probe")
+_AFTER_PROBES = Statement("ROLLBACK TO SAVEPOINT tallymq_probe")
+"""A probe of a missing row locks the gap, where other workers insert. A rollback to a savepoint frees InnoDB's locks
+only if the transaction has used no table before that savepoint."""
 
 
 class Blocked(Postpone):
@@ -64,6 +69,8 @@ class Bound:
         self.wait = LONG
         self.is_wary = False
         """Whether a block is likely enough to pay MySQL's round trips."""
+        self.is_waiting = False
+        """Whether steps are running that another session can block."""
         self._keepalive = keepalive or Keepalive(is_on=False)
         self._is_mariadb: bool | None = None
 
@@ -74,6 +81,7 @@ class Bound:
         *,
         is_first: bool = False,
         is_wary: bool = False,
+        probes: Iterable[Statement] = (),
         unguarded: Unguarded = nullcontext,
     ) -> Steps[Result]:
         """Run steps on the client's own tables, and limit each `Locking` one. Raises Blocked and KeepaliveRefused.
@@ -81,18 +89,22 @@ class Bound:
         Args:
             is_first: Whether they begin the transaction, and so also set its keepalives.
             is_wary: Whether these steps are likely to be blocked, whatever the consumer has seen.
+            probes: For steps that begin the transaction, MySQL's queries that fail at once if their rows are held.
             unguarded: Lets a statement pass the connection's guard, which refuses all of them after a deadlock.
         """
+        self.is_waiting = dialect != "sqlite"
         try:
             if dialect == "postgresql":
                 return (yield from self._on_postgresql(steps, is_first=is_first))
             if dialect == "mysql":
-                return (yield from self._on_mysql(steps, unguarded, is_wary=is_wary or self.is_wary))
+                return (yield from self._on_mysql(steps, probes, unguarded, is_wary=is_wary or self.is_wary))
             return (yield from steps)
         except Exception as error:
             if errors.is_timeout(error):
                 raise Blocked(dialect) from error
             raise
+        finally:
+            self.is_waiting = False
 
     def _on_postgresql(self, steps: Steps[Result], *, is_first: bool) -> Steps[Result]:
         if not self._keepalive.may_set_config:
@@ -109,12 +121,17 @@ class Bound:
                 self._keepalive.explain(error)
             raise
 
-    def _on_mysql(self, steps: Steps[Result], unguarded: Unguarded, *, is_wary: bool) -> Steps[Result]:
+    def _on_mysql(
+        self, steps: Steps[Result], probes: Iterable[Statement], unguarded: Unguarded, *, is_wary: bool
+    ) -> Steps[Result]:
         if is_wary and self._is_mariadb is None:
             self._is_mariadb = bool(number((yield IS_MARIADB).rows[0][0]))
         if self._is_mariadb or not is_wary:
             limit = f"innodb_lock_wait_timeout = LEAST(@@innodb_lock_wait_timeout, {self.wait.mariadb_s})"
             return (yield from _with_sql(steps, lambda each: f"/*M! SET STATEMENT {limit} FOR */ {each.sql}"))
+        if self.wait is SHORT and (queries := list(probes)):
+            for statement in (_BEFORE_PROBES, *queries, _AFTER_PROBES):  # noqa: UP028 - a tuple takes no replies
+                yield statement
         lower = f"CAST(LEAST(@@innodb_lock_wait_timeout, {self.wait.mysql_s}) AS UNSIGNED)"
         yield Statement(f"SET @tallymq_wait = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = {lower}")
         try:

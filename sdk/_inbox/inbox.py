@@ -36,6 +36,7 @@ from tallymq._inbox.late_use import HandlerGuard, Lockout
 from tallymq._inbox.read_only import ClosedConnections, is_on_replica
 from tallymq._inbox.session import Session
 from tallymq._inbox.sql import pruning
+from tallymq._inbox.sql.probes import probes_of
 from tallymq._inbox.termination import Terminate, termination_of
 from tallymq._inbox.watermarks import NamespaceChanged
 from tallymq.exceptions import StaleAttempt, TallyError
@@ -145,6 +146,7 @@ class Inbox:
         self._read_ahead = read_ahead
         self._sender = sender
         self._group = group
+        self._topic = topic
         self._kept: tuple[Adapter, Any] | None = None
         self._lockout: Lockout | None = None
         """Set from the end of a handler until its connection is given back or used again."""
@@ -419,7 +421,8 @@ class Inbox:
 
         Raises Blocked, SplitBatch and StaleAttempt.
         """
-        return self._bound.run(dialect, self._claims(dialect, messages), is_first=True)
+        probes = probes_of(self._group, self._topic, messages)
+        return self._bound.run(dialect, self._claims(dialect, messages), is_first=True, probes=probes)
 
     def _claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
         named = rows_of(messages)
@@ -517,23 +520,31 @@ class Inbox:
         return done
 
     def _discard(self, adapter: Adapter, connection: object, cause: BaseException) -> Flow[type[ConnectionLost] | None]:
-        """Roll back after an error and give the connection up. Return the error to raise if it was of no use."""
+        """Roll back after an error and give the connection up. Return the error to raise if it was of no use.
+
+        A blocked claim keeps the connection, because no handler has used it, and hundreds of such claims may follow.
+        """
         try:
             if (yield from is_on_replica(adapter, connection, cause, has_called=self._has_called)):
                 yield from self._invalidate(adapter, connection)
                 return ReadOnlyConnection
             yield adapter.rollback(connection)
-            return ConnectionLost if adapter.was_lost(connection) else None
+            if adapter.was_lost(connection):
+                return ConnectionLost
+            if isinstance(cause, bounds.Blocked) and not (self._has_called or self._source.pooled):
+                self._kept = (adapter, connection)
         except Exception:  # noqa: BLE001 - only a broken connection cannot roll back
             return ConnectionLost
         finally:
-            self.keeps_connection &= self._source.close_kept is not None
+            self.keeps_connection &= self._source.close_kept is not None or self._kept is not None
             try:
                 if self._has_handler_failed:
                     self._source.retire(connection)
-                yield from self._give_back(adapter, connection)
+                if self._kept is None:
+                    yield from self._give_back(adapter, connection)
             except Exception as error:  # noqa: BLE001 - the transaction's own error matters more
                 _log_not_closed(error)
+        return None
 
     def _invalidate(self, adapter: Adapter, connection: object) -> Flow[None]:
         """Keep a read-only connection from being used again. A new one may reach the new primary."""

@@ -119,10 +119,13 @@ class Broker:
 
     def lease(self, wait_ms: int = 30_000) -> broker_pb2.ReceivedMessage | None:
         """Take a message, as another consumer of the group."""
+        return next(iter(self.lease_many(1, wait_ms)), None)
+
+    def lease_many(self, count_max: int, wait_ms: int = 30_000) -> Sequence[broker_pb2.ReceivedMessage]:
         request = broker_pb2.ReceiveRequest(
-            topic=self.incoming, consumer_group=self.group, wait_ms=wait_ms, lease_ms=NEVER_MS
+            topic=self.incoming, consumer_group=self.group, max_messages=count_max, wait_ms=wait_ms, lease_ms=NEVER_MS
         )
-        return next(iter(self.stub.Receive(request, timeout=DEADLINE_S).messages), None)
+        return self.stub.Receive(request, timeout=DEADLINE_S).messages
 
     def abandon(self, *messages: broker_pb2.ReceivedMessage) -> None:
         """Let leases expire, as if their consumer had died. The messages come again as suspects."""

@@ -6,6 +6,7 @@ import re
 import pytest
 
 from tests.conformance.libraries import command_of
+from tests.conformance.production.lost_workers import the_batch_of_a_frozen_worker_stops_no_other_key
 from tests.conformance.production.secure import secured
 from tests.conformance.production.steps import expect_committed
 from tests.conformance.rig import scenario
@@ -74,6 +75,14 @@ def test_other_schemas_and_partitions_on_mariadb(library, tmp_path):
     rules = {"multi-tenancy-a-schema-for-each-tenant", "partitioning-the-inbox"}
     scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule in rules and not each.is_slow]
     assert_conforms(command_of(library, "mariadb"), tmp_path, "mariadb", scenarios)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_mysql
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_a_frozen_batch_on_mysql(library, tmp_path):
+    """Only MySQL cannot wait for less than a second."""
+    assert_conforms(command_of(library, "mysql"), tmp_path, "mysql", [the_batch_of_a_frozen_worker_stops_no_other_key])
 
 
 @pytest.mark.soak

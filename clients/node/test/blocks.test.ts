@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { after, before, type TestContext, test } from "node:test";
 import type { Problems } from "../dist/common/problems.js";
-import { Blocks } from "../dist/receiving/blocks.js";
+import { Blocks, firstBlock } from "../dist/receiving/blocks.js";
 import { LONG_WAIT_MS, RowWait } from "../dist/tables/row-wait.js";
 import { open, PRISMA_8, run, STACKS, VARIANTS } from "./stacks.js";
 import { Starter } from "./starter.js";
@@ -95,7 +95,8 @@ test("a blocked message waits for a third of its block", () => {
     const blocks = new Blocks({ topic: "transfers", group: "bank" }, database, problems);
     let delayMs = 0;
     for (let number = 0; number < count; number++) {
-      delayMs = blocks.noteBlocked({ id: String(number), beganAt: performance.now() - blockedS * 1_000, wait });
+      const block = firstBlock(performance.now() - blockedS * 1_000, false);
+      delayMs = blocks.noteBlocked({ id: String(number), block, wait });
     }
     assert.equal(Math.round(delayMs / 1_000), delayS, name);
   }

@@ -1,6 +1,7 @@
 """The scenarios for a worker that holds the library's rows: its machine has vanished, or its handler is slow."""
 
 import re
+import time
 from dataclasses import replace
 
 from tests.conformance.database import POSTGRESQL
@@ -12,6 +13,8 @@ from tests.conformance.rig import Rig, expect, scenario
 LEASE_MS = 5_000
 RESUMED_S = 15
 """Keys flow within 3 s after a short lock. The rest is room for a busy machine."""
+BATCH = 200
+"""If each try of these messages took a second, no wait of the runner would see the end of the first round."""
 ADVICE = re.compile(r"SELECT pg_terminate_backend\((\d+)\)|KILL (\d+)")
 KEEPALIVES = "tcp_keepalives_idle", "tcp_keepalives_interval", "tcp_keepalives_count", "tcp_user_timeout"
 
@@ -71,6 +74,64 @@ def the_locks_of_a_vanished_worker_stop_no_other_key(rig: Rig) -> None:
     effects = database.effects()
     assert effects.index(locked[0]) < effects.index("behind"), f"the key's order is lost: {effects}"
     wait_ready(rig)
+
+
+def abandon_a_batch(rig: Rig) -> list[str]:
+    """Lease a batch and let it expire. Keep each message's inbox row or key locked, in an open transaction."""
+    broker = rig.broker
+    labels = [f"frozen-{number}" for number in range(BATCH)]
+    broker.send_together(labels)
+    messages = []
+    while len(messages) < BATCH:
+        messages += broker.lease_many(BATCH)
+    place = f"'{broker.group}', '{broker.incoming}'"
+    inbox_rows = [f"({place}, '{each.inbox_id}', 0, 0, 1)" for each in messages[::2]]
+    key_rows = [f"({place}, '{each.key_hash}', 0, 1, 1)" for each in messages[1::2]]
+    inbox = "tallymq_inbox (consumer_group, topic, message_id, queue, queue_offset, created_ms)"
+    rig.database.run("BEGIN")
+    rig.database.run(f"INSERT INTO {inbox} VALUES {', '.join(inbox_rows)}")
+    rig.database.run(f"INSERT INTO tallymq_turn VALUES {', '.join(key_rows)}")
+    broker.abandon(*messages)
+    rig.wait_for("the end of the leases", lambda: broker.leased(broker.incoming) == 0)
+    return labels
+
+
+@scenario("stuck-messages-after-a-workers-machine-dies", is_slow=True)
+def the_batch_of_a_frozen_worker_stops_no_other_key(rig: Rig) -> str:
+    """Its messages come as suspects, which run alone and before all others."""
+    broker = rig.broker
+    database = rig.database
+    (holder,) = database.run("SELECT pg_backend_pid()" if database.dialect is POSTGRESQL else "SELECT CONNECTION_ID()")
+    frozen = abandon_a_batch(rig)
+    rig.bypasses_database_link = True
+    rig.start()
+    began = time.monotonic()
+    others = [f"other-{number}" for number in range(4)]
+
+    def serve(label: str) -> float:
+        sent = time.monotonic()
+        rig.deliver(label).apply()
+        return time.monotonic() - sent
+
+    def warnings() -> list[str]:
+        return [event["text"] for event in rig.program.peek_all(event="log") if "blocked message" in event["text"]]
+
+    broker.send(others[0])
+    first_warning = rig.program.wait_for("a warning", warnings)[0]
+    assert "has 1 blocked message" in first_warning, f"the first try was not reported: {first_warning}"
+    advice = rig.program.wait_for("advice in health", lambda: advice_in_health(rig))
+    named_s = time.monotonic() - began
+    expect("the named sessions", [int(each[1] or each[2]) for each in advice], [holder])
+    first = rig.program.handler(label=others[0])
+    waits_s = [time.monotonic() - began]
+    # The first handler stays open. If its claim had left a gap locked, the others could not insert their rows.
+    waits_s += map(serve, others[1:])
+    first.apply()
+
+    database.run("ROLLBACK")
+    rig.drain(apply_after_one_crash)
+    rig.expect_handled(*frozen, *others)
+    return f"health named the session after {named_s:.1f} s, and new keys waited up to {max(waits_s):.1f} s"
 
 
 @scenario("stuck-messages-after-a-workers-machine-dies")

@@ -1,6 +1,7 @@
 """A message whose rows another session holds goes back without using an attempt, and health names that session."""
 
 import contextlib
+import math
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from types import SimpleNamespace
@@ -12,6 +13,7 @@ from sqlalchemy import create_engine
 from tallymq import Retry, Step, Tally
 from tallymq._base import flows
 from tallymq._consume import blocked
+from tallymq._consume.buffer import Buffer
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
 from tallymq._db.steps import Statement, now_ms
@@ -193,6 +195,34 @@ async def test_only_the_first_of_many_blocked_messages_gets_the_long_wait(postgr
     assert waits[:5] == [bound.LONG, *[bound.SHORT] * 4]
 
 
+@pytest.mark.needs_postgres
+@pytest.mark.usefixtures("hurried")
+async def test_a_lost_batch_is_reported_at_once_and_begins_few_attempts(postgres_bank, memory_broker, monkeypatch):
+    monkeypatch.setattr(blocked, "REPORT_S", math.inf)
+    begun = []
+    extend = Buffer.extend
+
+    def note_attempts(buffer, shard, works, *, begin_attempt=False):
+        begun.extend(work.message.json() for work in works if begin_attempt)
+        return extend(buffer, shard, works, begin_attempt=begin_attempt)
+
+    monkeypatch.setattr(Buffer, "extend", note_attempts)
+    with Tally(memory_broker.url) as lost:
+        *held, _free = await send(lost, memory_broker, [*range(1, 10), 100])
+        assert len(list(lost.receive("transfers", group="bank", limit=10))) == 10
+        memory_broker.advance(31)
+    with Tally(memory_broker.url, inbox=postgres_bank.url()) as tally:
+        tally.consumer("transfers", **OPTIONS)(lambda message, db: on_cursor(db, ADD + message.text()))
+        with holding(postgres_bank, inbox_rows(postgres_bank, held)):
+            tally.start()
+            wait_for("the report", lambda: "has 9 blocked messages" in " ".join(tally.health().background_problems))
+            wait_for("the free message", lambda: postgres_bank.balance() == 1_100)
+        wait_for("the other messages", lambda: postgres_bank.balance() == 1_145)
+    assert 100 in begun
+    # The others are the first suspect, and the one after the free message.
+    assert len(begun) <= 3
+
+
 @pytest.mark.parametrize(
     "messages", [[delivered(1, token=0)], [delivered(1, 1)], [delivered(1, 1), delivered(2, 2, 8)]]
 )
@@ -215,6 +245,33 @@ def test_the_handler_and_the_connection_keep_their_lock_timeout(server_bank, mes
         limit.wait = Wait(postgresql_ms=40_000, mariadb_s=40, mysql_s=40)
         inbox.handle(messages, lambda db: seen.append(value_of(db, LOCK_TIMEOUT[bank.dialect])))
     assert seen == [before]
+
+
+@pytest.mark.parametrize("held", ["an inbox row", "a key"])
+def test_a_short_wait_keeps_its_connection_and_on_mysql_waits_for_no_lock(server_bank, held, request):
+    bank = server_bank
+    limit = Bound()
+    limit.wait = bound.SHORT
+    limit.is_wary = True
+    *free, last = batch = [delivered(number, number, number) for number in range(1, 501)]
+    key = key_locks.FencingToken(last.queue, last.key_hash, 1)
+    steps = key_locks.take(bank.dialect, "bank", "transfers", [key]) if held == "a key" else inbox_rows(bank, [last])
+    connections = []
+
+    def insert_from_another_session(_db):
+        """It would wait if a probe had left a gap locked."""
+        with holding(bank, inbox_rows(bank, free[1:2])):
+            pass
+
+    source = source_of(lambda: connections.append(bank.connect()) or connections[-1])
+    with contextlib.closing(Inbox(source, "bank", "transfers", bound=limit)) as inbox, holding(bank, steps):
+        for messages in (batch, [last]):
+            with pytest.raises(Blocked):
+                inbox.handle(messages, lambda _db: None)
+        assert inbox.handle(free[:1], insert_from_another_session)
+    assert len(connections) == 1
+    if request.node.get_closest_marker("needs_mysql"):
+        assert bank.ask("SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_waits'") == [("Innodb_row_lock_waits", "0")]
 
 
 @pytest.mark.needs_mariadb

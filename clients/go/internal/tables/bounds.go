@@ -16,6 +16,7 @@ import (
 var ErrBlocked = errors.New("another database session holds a row of TallyMQ's tables that the message needs")
 
 // The waits of a Bound. MySQL counts in whole seconds, so ShortWait is no wait on MariaDB, and 1 s on MySQL 8.
+// There, Claim first tests its rows without a wait.
 const (
 	LongWait  = 2 * time.Second
 	ShortWait = 10 * time.Millisecond
@@ -92,7 +93,27 @@ func (c Conn) Bounded(ctx context.Context, work func() error) (err error) {
 			}
 		}()
 	}
-	err = work()
+	return explainWait(ctx, work())
+}
+
+// probe returns ErrBlocked at once if another session holds a row of one of these queries, which end in NOWAIT.
+//
+// It must precede the transaction's first use of a table. A query for a missing row locks the gap, where other workers
+// insert, and only then does the rollback to a savepoint free InnoDB's locks.
+func (c Conn) probe(ctx context.Context, queries []Statement) error {
+	if err := c.run(ctx, "SAVEPOINT tallymq_probe"); err != nil {
+		return err
+	}
+	for _, query := range queries {
+		if _, err := c.query(ctx, query.SQL, query.Args...); err != nil {
+			return explainWait(ctx, err)
+		}
+	}
+	return c.run(ctx, "ROLLBACK TO SAVEPOINT tallymq_probe")
+}
+
+// explainWait adds ErrBlocked to the error of a statement that has waited too long.
+func explainWait(ctx context.Context, err error) error {
 	// 57014 and 1969 are from a timeout for whole statements that is stricter than the limit.
 	if ctx.Err() == nil && hasCode(err, "55P03", "57014", "1205", "1969", "3572") {
 		return fmt.Errorf("%w: %w", ErrBlocked, err)

@@ -12,7 +12,7 @@ const MESSAGES_MAX = 10_000;
 const FORGET_AFTER_MS = 30_000;
 const DELAY_MS_MIN = 1_000;
 const DELAY_MS_MAX = 30_000;
-/** Limits the delay of a few messages. At one try in this time, MySQL's short wait takes a quarter of a worker. */
+/** Limits the delay of a few messages, whose tries cost little. */
 const DELAY_MS_PER_MESSAGE = 4_000;
 const LOOK_UP_AFTER_MS = 8_000;
 const LOOK_UP_EVERY_MS = 15_000;
@@ -26,6 +26,8 @@ const WARY_MS = 60_000;
 interface Block {
   /** When its first blocked try began. */
   readonly since: number;
+  /** Such a block is a problem from its first try, because the holder has outlasted a lease already. */
+  readonly wasSuspect: boolean;
   /** When its latest try ended. */
   triedAt: number;
   expiresAt: number;
@@ -36,7 +38,8 @@ interface Block {
 /** One try of a message. */
 export interface Try {
   readonly id: string;
-  readonly beganAt: number;
+  /** What is known of the message. It is kept only if the try is blocked. */
+  readonly block: Block;
   readonly wait: RowWait;
 }
 
@@ -46,6 +49,8 @@ export class Blocks {
   readonly #blocks = new Map<string, Block>();
   #waryUntil: number | undefined;
   #lookUpAt = 0;
+  /** The id of the message whose blocker is being looked up, while its try waits. */
+  #watched: string | undefined;
   #warnAt = 0;
   #warnedOf: readonly string[] = [];
 
@@ -62,19 +67,21 @@ export class Blocks {
     this.#forgetExpired();
     const beganAt = now();
     if (this.#waryUntil === undefined || suspect || attempt > 1) this.#waryUntil = beganAt + WARY_MS;
-    const block = this.#blocks.get(id);
+    const block = this.#blocks.get(id) ?? firstBlock(beganAt, suspect);
     // The database shows a blocker only while somebody waits for it, so a look-up needs the long wait.
-    const looksUp = block && beganAt - block.since >= LOOK_UP_AFTER_MS && beganAt >= this.#lookUpAt;
-    if (looksUp) void this.#lookUp(id, block);
-    const wantedMs = looksUp || this.#blocks.size === 0 ? LONG_WAIT_MS : SHORT_WAIT_MS;
+    const isDue = beganAt - block.since >= LOOK_UP_AFTER_MS && beganAt >= this.#lookUpAt;
+    if (isDue) this.#lookUpAt = beganAt + LOOK_UP_EVERY_MS;
+    const isFirst = this.#blocks.size === 0;
+    if (isDue || (isFirst && suspect)) void this.#lookUp(id, block);
+    const wantedMs = isDue || isFirst ? LONG_WAIT_MS : SHORT_WAIT_MS;
     const limitMs = maySetLimit ? wantedMs : UNLIMITED_MS;
-    return { id, beganAt, wait: new RowWait(limitMs, this.database.isMariaDb, beganAt < this.#waryUntil) };
+    return { id, block, wait: new RowWait(limitMs, this.database.isMariaDb, beganAt < this.#waryUntil) };
   }
 
   /** Returns how long the message should stay away. */
-  noteBlocked({ id, beganAt }: Try): number {
+  noteBlocked({ id, block }: Try): number {
     const triedAt = now();
-    const block = this.#blocks.get(id) ?? { since: beganAt, triedAt, expiresAt: 0, blockers: [] };
+    if (this.#watched === id) this.#watched = undefined;
     this.#blocks.set(id, block);
     if (this.#blocks.size > MESSAGES_MAX) this.#blocks.delete(this.#blocks.keys().next().value as string);
     // Only time tells a short lock from a lost worker. So a key waits at most a third longer than its lock lasts.
@@ -88,20 +95,19 @@ export class Blocks {
   }
 
   noteUnblocked({ id }: Received): void {
+    if (this.#watched === id) this.#watched = undefined;
     this.#blocks.delete(id);
   }
 
   /** Asks on another connection while the try waits. Without the grant or a free connection, the blocker is unknown. */
   async #lookUp(id: string, block: Block): Promise<void> {
-    this.#lookUpAt = now() + LOOK_UP_EVERY_MS;
+    this.#watched = id;
     const { database } = this;
-    const { triedAt } = block;
-    const isWaiting = () => this.#blocks.get(id)?.triedAt === triedAt;
     let blockers: string[] = [];
     try {
       for (let looks = 0; looks < LONG_WAIT_MS / LOOK_PAUSE_MS && blockers.length === 0; looks++) {
         await setTimeout(LOOK_PAUSE_MS, undefined, { ref: false });
-        if (!isWaiting()) break;
+        if (this.#watched !== id) break;
         blockers = await database.transaction((db) => selectBlockers(db, database.isMariaDb));
       }
     } catch {
@@ -143,6 +149,11 @@ export class Blocks {
   }
 }
 
-function isLasting({ since, triedAt }: Block): boolean {
-  return triedAt - since >= REPORT_AFTER_MS;
+/** Returns the block of a message whose first try begins at this time. */
+export function firstBlock(since: number, wasSuspect: boolean): Block {
+  return { since, wasSuspect, triedAt: since, expiresAt: 0, blockers: [] };
+}
+
+function isLasting({ since, triedAt, wasSuspect }: Block): boolean {
+  return wasSuspect || triedAt - since >= REPORT_AFTER_MS;
 }

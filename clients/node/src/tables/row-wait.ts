@@ -58,6 +58,25 @@ export class RowWait {
     }
   }
 
+  /**
+   * MySQL waits for a second at least. So there, a short wait first runs these queries, which end in NOWAIT.
+   *
+   * Call this before the transaction's first use of a table. A query for a missing row locks the gap, where other
+   * workers insert, and only then does the rollback to a savepoint free InnoDB's locks.
+   *
+   * @throws Blocked if another session holds one of their rows
+   */
+  async probe(db: Session, queries: () => Fragment[]): Promise<void> {
+    if (db.isPostgres || this.isMariaDb || this.limitMs !== SHORT_WAIT_MS) return;
+    await db.run(sql`SAVEPOINT tallymq_probe`);
+    try {
+      for (const query of queries()) await db.exists(query);
+    } catch (error) {
+      throw isWaitOver(error) ? new Blocked() : error;
+    }
+    await db.run(sql`ROLLBACK TO SAVEPOINT tallymq_probe`);
+  }
+
   async #runOnMysql<T>(db: Session, work: (db: Session) => Promise<T>): Promise<T> {
     // Both count whole seconds, and only MariaDB takes 0.
     const limitS = Math.max(Math.floor(this.limitMs / 1_000), this.isMariaDb ? 0 : 1);

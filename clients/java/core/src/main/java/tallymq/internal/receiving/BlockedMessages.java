@@ -33,7 +33,7 @@ final class BlockedMessages {
 
     private static final long DELAY_MS_MIN = 1000;
     private static final long DELAY_MS_MAX = 30_000;
-    /** Limits the delay of a few messages. At one try in this time, MySQL's short wait takes a quarter of a worker. */
+    /** Limits the delay of a few messages, whose tries cost little. */
     private static final long DELAY_MS_PER_MESSAGE = 4000;
 
     private final Listener.Options options;
@@ -51,8 +51,13 @@ final class BlockedMessages {
      *
      * @param sinceMs when its first blocked try began
      * @param blockedMs the time from then to the end of its last blocked try
+     * @param wasSuspect makes it a problem from its first try, because the holder has outlasted a lease already
      */
-    private record Entry(long sinceMs, long blockedMs, Deadline expiry, List<Long> sessions) {}
+    private record Entry(long sinceMs, long blockedMs, boolean wasSuspect, Deadline expiry, List<Long> sessions) {
+        boolean isLasting() {
+            return wasSuspect || blockedMs >= REPORTED_AFTER_MS;
+        }
+    }
 
     /** One transaction's wait for a message's rows. */
     static final class Try implements AutoCloseable {
@@ -61,13 +66,15 @@ final class BlockedMessages {
         final boolean isWary;
 
         private final String id;
+        private final boolean isSuspect;
         private final boolean isLookup;
         private final long beganMs = nowMs();
         private volatile List<Long> sessions = List.of();
         private volatile boolean hasEnded;
 
-        private Try(String id, Wait wait, boolean isWary, boolean isLookup) {
-            this.id = id;
+        private Try(Received message, Wait wait, boolean isWary, boolean isLookup) {
+            this.id = message.id();
+            this.isSuspect = message.raw().getSuspect();
             this.wait = wait;
             this.isWary = isWary;
             this.isLookup = isLookup;
@@ -91,12 +98,15 @@ final class BlockedMessages {
         }
         dropExpired();
         Entry known = entries.get(message.id());
-        boolean isLookup = known != null && nowMs() - known.sinceMs() >= LOOKED_UP_AFTER_MS && nextLookup.hasPassed();
+        boolean isDue = known != null && nowMs() - known.sinceMs() >= LOOKED_UP_AFTER_MS && nextLookup.hasPassed();
         // A lost worker blocks many messages, and only the first should cost the long wait.
-        Wait wait = isLookup || entries.isEmpty() ? Wait.LONG : Wait.SHORT;
-        var begun = new Try(message.id(), wait, !waryUntil.hasPassed(), isLookup);
-        if (isLookup) {
+        Wait wait = isDue || entries.isEmpty() ? Wait.LONG : Wait.SHORT;
+        boolean isLookup = isDue || (entries.isEmpty() && message.raw().getSuspect());
+        var begun = new Try(message, wait, !waryUntil.hasPassed(), isLookup);
+        if (isDue) {
             nextLookup = Deadline.after(LOOKUP_INTERVAL);
+        }
+        if (isLookup) {
             Threads.named("blockers", true).newThread(() -> lookUp(begun)).start();
         }
         return begun;
@@ -114,8 +124,10 @@ final class BlockedMessages {
         int count = known == null ? entries.size() + 1 : entries.size();
         Duration delay = delay(blockedMs, count);
         List<Long> sessions = known == null || blocked.isLookup ? blocked.sessions : known.sessions();
-        entries.put(blocked.id, new Entry(sinceMs, blockedMs, Deadline.after(delay.plus(FORGOTTEN_AFTER)), sessions));
-        if (blockedMs >= REPORTED_AFTER_MS) {
+        boolean wasSuspect = known == null ? blocked.isSuspect : known.wasSuspect();
+        var entry = new Entry(sinceMs, blockedMs, wasSuspect, Deadline.after(delay.plus(FORGOTTEN_AFTER)), sessions);
+        entries.put(blocked.id, entry);
+        if (entry.isLasting()) {
             warn();
         }
         return new BlockedException(delay);
@@ -129,10 +141,10 @@ final class BlockedMessages {
     /** Describes the messages once one of them has been blocked for long. */
     synchronized Optional<String> problem() {
         dropExpired();
-        long longestMs = entries.values().stream().mapToLong(Entry::blockedMs).reduce(0, Math::max);
-        if (longestMs < REPORTED_AFTER_MS) {
+        if (entries.values().stream().noneMatch(Entry::isLasting)) {
             return Optional.empty();
         }
+        long longestMs = entries.values().stream().mapToLong(Entry::blockedMs).reduce(0, Math::max);
         return Optional.of("The consumer of " + options.topic() + ", group " + options.group() + ", has "
                 + entries.size() + (entries.size() == 1 ? " blocked message" : " blocked messages")
                 + ", the oldest for " + longestMs / 1000 + " s. Another database session holds their rows in TallyMQ's "

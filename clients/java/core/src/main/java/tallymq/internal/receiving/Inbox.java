@@ -89,6 +89,7 @@ final class Inbox {
      * @throws RejectException if the message's row may have been pruned
      */
     Optional<Sql.Step> claim(Sql sql, OwnRows own, Received message, Deadline snapshotExpiry) throws SQLException {
+        own.probe(() -> probes(sql, message));
         var rows = new InboxRows(sql, group, topic);
         // The limit follows the last lock, because a wait for another delivery is not the handler's time.
         var forHandler = new ArrayList<>(own.ending());
@@ -115,6 +116,17 @@ final class Inbox {
             requireUnpruned(message, new Horizons(sql, group, topic).read());
         }
         return Optional.of(lateCheck(sql, message, claimedIn));
+    }
+
+    private List<Command> probes(Sql sql, Received message) {
+        var rows = new InboxRows(sql, group, topic);
+        var queries = new ArrayList<Command>();
+        message.inboxRows().keySet().forEach(id -> queries.add(rows.probe(id)));
+        if (message.isOrdered()) {
+            String keyHash = message.raw().getKeyHash();
+            queries.add(new KeyLocks(sql, group, topic).probe(keyHash));
+        }
+        return queries;
     }
 
     /** Returns the reads that would have taken MySQL's snapshot. */

@@ -24,6 +24,9 @@ public final class Database {
     private final boolean isPostgres;
     private final boolean mayMerge;
     private final boolean limitsSingleStatements;
+    /** Whether the server is MySQL, and no filter in front of it is known to refuse unusual SQL. */
+    private final boolean mayProbe;
+
     private final boolean maySetConfig;
     private final boolean failFast;
 
@@ -50,6 +53,8 @@ public final class Database {
             // Druid's wall filter would record the probe as a violation.
             mayMerge = !pool.isDruid() && acceptsMerged(new Sql(connection, isPostgres, /* mayMerge= */ true));
             limitsSingleStatements = !isPostgres && mayMerge && runsMariaDbComments(connection);
+            String version = connection.getMetaData().getDatabaseProductVersion();
+            mayProbe = !isPostgres && mayMerge && !limitsSingleStatements && !version.contains("MariaDB");
             maySetConfig = isPostgres && allowsSetConfig(new Sql(connection, isPostgres, mayMerge));
         } catch (SQLException error) {
             throw SqlErrors.explain(error);
@@ -119,7 +124,7 @@ public final class Database {
         } else if (limitsSingleStatements) {
             method = OwnRows.Method.PREFIX;
         }
-        return new OwnRows(sql, method, wait);
+        return new OwnRows(sql, method, wait, mayProbe);
     }
 
     /** Like {@link #query}, without a result. */

@@ -77,6 +77,12 @@ public record KeyLocks(Sql sql, String group, String topic) {
                 "");
     }
 
+    /** Returns MySQL's query that locks a key's row without a wait. */
+    public Command probe(String keyHash) {
+        String query = "SELECT 1 FROM tallymq_turn WHERE " + OWN + " AND turn = ? FOR UPDATE NOWAIT";
+        return Command.query(query, group, topic, keyHash);
+    }
+
     /** Queries the key's token. On PostgreSQL it also reads the watermark, but at SERIALIZABLE neither. */
     private Command selectHighest(String keyHash, long queue) {
         String fromRow = " FROM tallymq_turn WHERE " + OWN + " AND turn = ?";

@@ -3,6 +3,7 @@ package tallymq.internal.tables;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -23,7 +24,7 @@ public final class OwnRows implements AutoCloseable {
     /** How long a statement waits for a row. A stricter setting of the server stays. */
     public enum Wait {
         LONG(2000),
-        /** MariaDB rounds it to no wait at all, and MySQL to a second. */
+        /** MariaDB rounds it to no wait at all, and MySQL to a second: see {@link OwnRows#probe}. */
         SHORT(10);
 
         private final int ms;
@@ -58,25 +59,43 @@ public final class OwnRows implements AutoCloseable {
     private final Method method;
     private final int waitMs;
     private final String prefix;
+    private final boolean probes;
     /** The session's limit while it is replaced, and otherwise null. */
     private @Nullable Long sessionLimitS;
 
-    OwnRows(Sql sql, Method method, Wait wait) {
+    OwnRows(Sql sql, Method method, Wait wait, boolean mayProbe) {
         this.sql = sql;
         this.method = method;
         this.waitMs = wait.ms;
+        this.probes = mayProbe && wait == Wait.SHORT;
         this.prefix = "/*M! SET STATEMENT innodb_lock_wait_timeout = LEAST(@@innodb_lock_wait_timeout, " + waitMs / 1000
                 + ") FOR */ ";
     }
 
     /** For the library's own transactions, which have a limit already. */
     public static OwnRows withoutLimit(Sql sql) {
-        return new OwnRows(sql, Method.NONE, Wait.LONG);
+        return new OwnRows(sql, Method.NONE, Wait.LONG, /* mayProbe= */ false);
     }
 
     /** Returns what must follow the last wait that {@link #begin} has limited. */
     public List<Command> ending() {
         return method == Method.LOCAL ? List.of(RESTORE_ON_POSTGRES) : List.of();
+    }
+
+    /**
+     * MySQL waits for a second at least. So there, a short wait first runs these queries, which end in NOWAIT.
+     *
+     * <p>Call this before the transaction's first use of a table. A query for a missing row locks the gap, where other
+     * workers insert, and only then does the rollback to a savepoint free InnoDB's locks.
+     *
+     * @throws LockedException if another session holds one of their rows
+     */
+    public void probe(Supplier<List<Command>> queries) throws SQLException {
+        if (probes) {
+            sql.execute("SAVEPOINT tallymq_probe");
+            run(queries.get());
+            sql.execute("ROLLBACK TO SAVEPOINT tallymq_probe");
+        }
     }
 
     /** Marks the transaction, and runs its first statements. The limit stays until the {@link #ending}. */
