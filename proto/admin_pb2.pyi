@@ -976,7 +976,7 @@ class TraceTransactionsRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., shard: _Optional[int] = ..., key: _Optional[str] = ..., since_time_ms: _Optional[int] = ..., until_time_ms: _Optional[int] = ..., pending_only: bool = ..., id_only: bool = ..., after: _Optional[bytes] = ...) -> None: ...
 
 class TraceQueueRequest(_message.Message):
-    __slots__ = ("topic", "queue", "key", "since_time_ms", "until_time_ms", "pending_only", "id_only", "after", "group", "skip_finished")
+    __slots__ = ("topic", "queue", "key", "since_time_ms", "until_time_ms", "pending_only", "id_only", "after", "group", "skip_finished", "further_queues")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -987,6 +987,7 @@ class TraceQueueRequest(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SKIP_FINISHED_FIELD_NUMBER: _ClassVar[int]
+    FURTHER_QUEUES_FIELD_NUMBER: _ClassVar[int]
     topic: str
     queue: int
     key: str
@@ -997,23 +998,34 @@ class TraceQueueRequest(_message.Message):
     after: bytes
     group: str
     skip_finished: bool
-    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., key: _Optional[str] = ..., since_time_ms: _Optional[int] = ..., until_time_ms: _Optional[int] = ..., pending_only: bool = ..., id_only: bool = ..., after: _Optional[bytes] = ..., group: _Optional[str] = ..., skip_finished: bool = ...) -> None: ...
+    further_queues: _containers.RepeatedCompositeFieldContainer[TopicQueue]
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., key: _Optional[str] = ..., since_time_ms: _Optional[int] = ..., until_time_ms: _Optional[int] = ..., pending_only: bool = ..., id_only: bool = ..., after: _Optional[bytes] = ..., group: _Optional[str] = ..., skip_finished: bool = ..., further_queues: _Optional[_Iterable[_Union[TopicQueue, _Mapping]]] = ...) -> None: ...
+
+class TopicQueue(_message.Message):
+    __slots__ = ("topic", "queue")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    queue: int
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ...) -> None: ...
 
 class TraceReply(_message.Message):
-    __slots__ = ("messages", "next", "scanned_count", "has_hidden", "is_trimmed", "purge_time_ms")
+    __slots__ = ("messages", "next", "scanned_count", "has_hidden", "is_trimmed", "purge_time_ms", "further_replies")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     SCANNED_COUNT_FIELD_NUMBER: _ClassVar[int]
     HAS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     IS_TRIMMED_FIELD_NUMBER: _ClassVar[int]
     PURGE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    FURTHER_REPLIES_FIELD_NUMBER: _ClassVar[int]
     messages: _containers.RepeatedCompositeFieldContainer[TracedMessage]
     next: bytes
     scanned_count: int
     has_hidden: bool
     is_trimmed: bool
     purge_time_ms: int
-    def __init__(self, messages: _Optional[_Iterable[_Union[TracedMessage, _Mapping]]] = ..., next: _Optional[bytes] = ..., scanned_count: _Optional[int] = ..., has_hidden: bool = ..., is_trimmed: bool = ..., purge_time_ms: _Optional[int] = ...) -> None: ...
+    further_replies: _containers.RepeatedCompositeFieldContainer[TraceReply]
+    def __init__(self, messages: _Optional[_Iterable[_Union[TracedMessage, _Mapping]]] = ..., next: _Optional[bytes] = ..., scanned_count: _Optional[int] = ..., has_hidden: bool = ..., is_trimmed: bool = ..., purge_time_ms: _Optional[int] = ..., further_replies: _Optional[_Iterable[_Union[TraceReply, _Mapping]]] = ...) -> None: ...
 
 class TracedMessage(_message.Message):
     __slots__ = ("message_id", "state", "topic", "queue", "offset", "time_ms", "key", "outbox_id", "producer_group", "transaction_id", "redriven", "may_be_redriven", "groups")

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Literal
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
@@ -39,6 +39,7 @@ from tallymq.txn.queries.stored import Stored
 BATCHES_MAX, READ_BYTES_MAX, ROWS_MAX = 10_000, 32 << 20, 500
 """A call ends after so many batches, stored bytes, or messages and groups in its reply."""
 STEP_BYTES = 1 << 20
+FURTHER_QUEUES_MAX = 256
 GROUPS_MAX = 256
 """Groups per message."""
 
@@ -78,11 +79,14 @@ class Trace(Struct, frozen=True):
     id_only: bool = False
     skip_finished: bool = False
     after: bytes = b""
+    further_queues: tuple[tuple[str, int], ...] = ()
 
 
 def trace_of(request: pb.TraceTransactionsRequest | pb.TraceQueueRequest) -> Trace:
     """Decode a request."""
-    return Trace(**{field.name: value for field, value in request.ListFields()})
+    fields = {field.name: value for field, value in request.ListFields()}
+    further = tuple((each.topic, each.queue) for each in fields.pop("further_queues", ()))
+    return Trace(**fields, further_queues=further)
 
 
 def check_trace(trace: Trace) -> None:
@@ -93,6 +97,9 @@ def check_trace(trace: Trace) -> None:
             check_name(name, what)
     check_range(trace.since_time_ms, 0, TIME_MS_MAX, "since_time_ms")
     check_range(trace.until_time_ms, 0, TIME_MS_MAX, "until_time_ms")
+    check_range(len(trace.further_queues), 0, FURTHER_QUEUES_MAX, "the number of further_queues")
+    for name, _queue in trace.further_queues:
+        check_name(name, "topic")
     if len(trace.after) not in (0, PLACE_BYTES):
         raise Refused(Error.OUT_OF_RANGE, "after is not from an earlier reply")
 
@@ -112,6 +119,15 @@ class Tracer:
         self._finished_below = 0
         """The visible messages below this offset are searched only if they are dead letters."""
         self.reply = pb.TraceReply()
+
+    def following(self, topic: str, queue: int) -> Tracer:
+        """Return a tracer for another queue, which has only the rest of this call's limits."""
+        trace = structs.replace(self._trace, topic=topic, queue=queue, after=b"")
+        other = Tracer(self._view, self._read, trace, self._shows)
+        other._batches = self._batches
+        other._read_bytes = self._read_bytes
+        other._rows = self._rows
+        return other
 
     def transactions(self) -> Iterator[None]:
         """Search a shard's messages that are in doubt or rolled back, and the ids that it remembers."""

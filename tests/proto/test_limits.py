@@ -223,7 +223,7 @@ def requested() -> set[str]:
 
 REQUESTED = requested()
 LIST_MAX = {
-    "SetZonesRequest.zones": NODES_MAX,
+    "SetZonesRequest.zones": NODES_MAX, "TraceQueueRequest.further_queues": trace.FURTHER_QUEUES_MAX,
     **{f"{rpc}Request.more_message_ids": dead_letters.MORE_IDS_MAX
        for rpc in ("RedriveDeadLetters", "RedriveUnlessOvertaken", "DiscardDeadLetters")},
     "RedeliverMessagesRequest.offsets": validation.LIMIT_MAX,

@@ -5489,7 +5489,10 @@ type TraceQueueRequest struct {
 	// Only this consumer group; empty = all. [name, 0 to 255 bytes]
 	Group string `protobuf:"bytes,9,opt,name=group,proto3" json:"group,omitempty"`
 	// Skip the offsets that all groups have finished, except dead letters.
-	SkipFinished  bool `protobuf:"varint,10,opt,name=skip_finished,json=skipFinished,proto3" json:"skip_finished,omitempty"`
+	SkipFinished bool `protobuf:"varint,10,opt,name=skip_finished,json=skipFinished,proto3" json:"skip_finished,omitempty"`
+	// Other queues of the same shard, to search likewise from their starts while the call has room. The request may have
+	// 4 KiB. [0 to 256 elements]
+	FurtherQueues []*TopicQueue `protobuf:"bytes,11,rep,name=further_queues,json=furtherQueues,proto3" json:"further_queues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5594,6 +5597,68 @@ func (x *TraceQueueRequest) GetSkipFinished() bool {
 	return false
 }
 
+func (x *TraceQueueRequest) GetFurtherQueues() []*TopicQueue {
+	if x != nil {
+		return x.FurtherQueues
+	}
+	return nil
+}
+
+// A queue of a topic.
+type TopicQueue struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the topic. [name, 1 to 255 bytes]
+	Topic string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The queue. [queue number, 0 to 1,023]
+	Queue         uint32 `protobuf:"varint,2,opt,name=queue,proto3" json:"queue,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicQueue) Reset() {
+	*x = TopicQueue{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicQueue) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicQueue) ProtoMessage() {}
+
+func (x *TopicQueue) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicQueue.ProtoReflect.Descriptor instead.
+func (*TopicQueue) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *TopicQueue) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *TopicQueue) GetQueue() uint32 {
+	if x != nil {
+		return x.Queue
+	}
+	return 0
+}
+
 // What a part of a search has found.
 type TraceReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5608,14 +5673,16 @@ type TraceReply struct {
 	// Whether retention may have removed messages of the period.
 	IsTrimmed bool `protobuf:"varint,5,opt,name=is_trimmed,json=isTrimmed,proto3" json:"is_trimmed,omitempty"`
 	// When the queue was last purged, if that may have removed a match; otherwise 0. [Unix ms, 0 to 2^52]
-	PurgeTimeMs   int64 `protobuf:"varint,6,opt,name=purge_time_ms,json=purgeTimeMs,proto3" json:"purge_time_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PurgeTimeMs int64 `protobuf:"varint,6,opt,name=purge_time_ms,json=purgeTimeMs,proto3" json:"purge_time_ms,omitempty"`
+	// The replies for the first of further_queues. They end before a queue whose own call would fail. [0 to 256 elements]
+	FurtherReplies []*TraceReply `protobuf:"bytes,7,rep,name=further_replies,json=furtherReplies,proto3" json:"further_replies,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TraceReply) Reset() {
 	*x = TraceReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5627,7 +5694,7 @@ func (x *TraceReply) String() string {
 func (*TraceReply) ProtoMessage() {}
 
 func (x *TraceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5640,7 +5707,7 @@ func (x *TraceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceReply.ProtoReflect.Descriptor instead.
 func (*TraceReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *TraceReply) GetMessages() []*TracedMessage {
@@ -5685,6 +5752,13 @@ func (x *TraceReply) GetPurgeTimeMs() int64 {
 	return 0
 }
 
+func (x *TraceReply) GetFurtherReplies() []*TraceReply {
+	if x != nil {
+		return x.FurtherReplies
+	}
+	return nil
+}
+
 // A message in a TraceReply.
 type TracedMessage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5720,7 +5794,7 @@ type TracedMessage struct {
 
 func (x *TracedMessage) Reset() {
 	*x = TracedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5732,7 +5806,7 @@ func (x *TracedMessage) String() string {
 func (*TracedMessage) ProtoMessage() {}
 
 func (x *TracedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5745,7 +5819,7 @@ func (x *TracedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedMessage.ProtoReflect.Descriptor instead.
 func (*TracedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *TracedMessage) GetMessageId() []byte {
@@ -5868,7 +5942,7 @@ type TracedDelivery struct {
 
 func (x *TracedDelivery) Reset() {
 	*x = TracedDelivery{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5880,7 +5954,7 @@ func (x *TracedDelivery) String() string {
 func (*TracedDelivery) ProtoMessage() {}
 
 func (x *TracedDelivery) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5893,7 +5967,7 @@ func (x *TracedDelivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedDelivery.ProtoReflect.Descriptor instead.
 func (*TracedDelivery) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *TracedDelivery) GetGroup() string {
@@ -5993,7 +6067,7 @@ type ScannedMessage struct {
 
 func (x *ScannedMessage) Reset() {
 	*x = ScannedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6005,7 +6079,7 @@ func (x *ScannedMessage) String() string {
 func (*ScannedMessage) ProtoMessage() {}
 
 func (x *ScannedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6018,7 +6092,7 @@ func (x *ScannedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScannedMessage.ProtoReflect.Descriptor instead.
 func (*ScannedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ScannedMessage) GetOffset() uint64 {
@@ -6107,7 +6181,7 @@ type RedeliverMessagesRequest struct {
 
 func (x *RedeliverMessagesRequest) Reset() {
 	*x = RedeliverMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6119,7 +6193,7 @@ func (x *RedeliverMessagesRequest) String() string {
 func (*RedeliverMessagesRequest) ProtoMessage() {}
 
 func (x *RedeliverMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6132,7 +6206,7 @@ func (x *RedeliverMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeliverMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RedeliverMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RedeliverMessagesRequest) GetGroup() string {
@@ -6188,7 +6262,7 @@ type RedeliverMessagesReply struct {
 
 func (x *RedeliverMessagesReply) Reset() {
 	*x = RedeliverMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6200,7 +6274,7 @@ func (x *RedeliverMessagesReply) String() string {
 func (*RedeliverMessagesReply) ProtoMessage() {}
 
 func (x *RedeliverMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6213,7 +6287,7 @@ func (x *RedeliverMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeliverMessagesReply.ProtoReflect.Descriptor instead.
 func (*RedeliverMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RedeliverMessagesReply) GetCount() uint32 {
@@ -6252,7 +6326,7 @@ type DiscardDeadLettersRequest struct {
 
 func (x *DiscardDeadLettersRequest) Reset() {
 	*x = DiscardDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6264,7 +6338,7 @@ func (x *DiscardDeadLettersRequest) String() string {
 func (*DiscardDeadLettersRequest) ProtoMessage() {}
 
 func (x *DiscardDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6277,7 +6351,7 @@ func (x *DiscardDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*DiscardDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DiscardDeadLettersRequest) GetGroup() string {
@@ -6380,7 +6454,7 @@ type HandledDeadLetters struct {
 
 func (x *HandledDeadLetters) Reset() {
 	*x = HandledDeadLetters{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6392,7 +6466,7 @@ func (x *HandledDeadLetters) String() string {
 func (*HandledDeadLetters) ProtoMessage() {}
 
 func (x *HandledDeadLetters) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6405,7 +6479,7 @@ func (x *HandledDeadLetters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandledDeadLetters.ProtoReflect.Descriptor instead.
 func (*HandledDeadLetters) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *HandledDeadLetters) GetCount() uint32 {
@@ -6505,7 +6579,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6517,7 +6591,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6530,7 +6604,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -6618,7 +6692,7 @@ type BrowseRequest struct {
 
 func (x *BrowseRequest) Reset() {
 	*x = BrowseRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6630,7 +6704,7 @@ func (x *BrowseRequest) String() string {
 func (*BrowseRequest) ProtoMessage() {}
 
 func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6643,7 +6717,7 @@ func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseRequest.ProtoReflect.Descriptor instead.
 func (*BrowseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *BrowseRequest) GetTopic() string {
@@ -6701,7 +6775,7 @@ type BrowseReply struct {
 
 func (x *BrowseReply) Reset() {
 	*x = BrowseReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6713,7 +6787,7 @@ func (x *BrowseReply) String() string {
 func (*BrowseReply) ProtoMessage() {}
 
 func (x *BrowseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6726,7 +6800,7 @@ func (x *BrowseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseReply.ProtoReflect.Descriptor instead.
 func (*BrowseReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BrowseReply) GetDeliveries() []*Delivery {
@@ -6764,7 +6838,7 @@ type FindMessagesRequest struct {
 
 func (x *FindMessagesRequest) Reset() {
 	*x = FindMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6776,7 +6850,7 @@ func (x *FindMessagesRequest) String() string {
 func (*FindMessagesRequest) ProtoMessage() {}
 
 func (x *FindMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6789,7 +6863,7 @@ func (x *FindMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMessagesRequest.ProtoReflect.Descriptor instead.
 func (*FindMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *FindMessagesRequest) GetTopic() string {
@@ -6849,7 +6923,7 @@ type FindMessagesReply struct {
 
 func (x *FindMessagesReply) Reset() {
 	*x = FindMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6861,7 +6935,7 @@ func (x *FindMessagesReply) String() string {
 func (*FindMessagesReply) ProtoMessage() {}
 
 func (x *FindMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6874,7 +6948,7 @@ func (x *FindMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMessagesReply.ProtoReflect.Descriptor instead.
 func (*FindMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *FindMessagesReply) GetDeliveries() []*Delivery {
@@ -6909,7 +6983,7 @@ type GetMessageRequest struct {
 
 func (x *GetMessageRequest) Reset() {
 	*x = GetMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6921,7 +6995,7 @@ func (x *GetMessageRequest) String() string {
 func (*GetMessageRequest) ProtoMessage() {}
 
 func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6934,7 +7008,7 @@ func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageRequest.ProtoReflect.Descriptor instead.
 func (*GetMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetMessageRequest) GetMessageId() []byte {
@@ -6961,7 +7035,7 @@ type GetMessageReply struct {
 
 func (x *GetMessageReply) Reset() {
 	*x = GetMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6973,7 +7047,7 @@ func (x *GetMessageReply) String() string {
 func (*GetMessageReply) ProtoMessage() {}
 
 func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6986,7 +7060,7 @@ func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageReply.ProtoReflect.Descriptor instead.
 func (*GetMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GetMessageReply) GetTransaction() *Transaction {
@@ -7032,7 +7106,7 @@ type ListMqttSessionsRequest struct {
 
 func (x *ListMqttSessionsRequest) Reset() {
 	*x = ListMqttSessionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7044,7 +7118,7 @@ func (x *ListMqttSessionsRequest) String() string {
 func (*ListMqttSessionsRequest) ProtoMessage() {}
 
 func (x *ListMqttSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7057,7 +7131,7 @@ func (x *ListMqttSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMqttSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListMqttSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListMqttSessionsRequest) GetTenant() string {
@@ -7094,7 +7168,7 @@ type ListMqttSessionsReply struct {
 
 func (x *ListMqttSessionsReply) Reset() {
 	*x = ListMqttSessionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7106,7 +7180,7 @@ func (x *ListMqttSessionsReply) String() string {
 func (*ListMqttSessionsReply) ProtoMessage() {}
 
 func (x *ListMqttSessionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7119,7 +7193,7 @@ func (x *ListMqttSessionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMqttSessionsReply.ProtoReflect.Descriptor instead.
 func (*ListMqttSessionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListMqttSessionsReply) GetSessions() []*MqttSession {
@@ -7159,7 +7233,7 @@ type MqttSession struct {
 
 func (x *MqttSession) Reset() {
 	*x = MqttSession{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7171,7 +7245,7 @@ func (x *MqttSession) String() string {
 func (*MqttSession) ProtoMessage() {}
 
 func (x *MqttSession) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7184,7 +7258,7 @@ func (x *MqttSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MqttSession.ProtoReflect.Descriptor instead.
 func (*MqttSession) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MqttSession) GetSessionId() []byte {
@@ -7249,7 +7323,7 @@ type DeleteMqttSessionRequest struct {
 
 func (x *DeleteMqttSessionRequest) Reset() {
 	*x = DeleteMqttSessionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7261,7 +7335,7 @@ func (x *DeleteMqttSessionRequest) String() string {
 func (*DeleteMqttSessionRequest) ProtoMessage() {}
 
 func (x *DeleteMqttSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7274,7 +7348,7 @@ func (x *DeleteMqttSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMqttSessionRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMqttSessionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DeleteMqttSessionRequest) GetSessionId() []byte {
@@ -7302,7 +7376,7 @@ type DeleteMqttSessionReply struct {
 
 func (x *DeleteMqttSessionReply) Reset() {
 	*x = DeleteMqttSessionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7314,7 +7388,7 @@ func (x *DeleteMqttSessionReply) String() string {
 func (*DeleteMqttSessionReply) ProtoMessage() {}
 
 func (x *DeleteMqttSessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7327,7 +7401,7 @@ func (x *DeleteMqttSessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMqttSessionReply.ProtoReflect.Descriptor instead.
 func (*DeleteMqttSessionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeleteMqttSessionReply) GetDeleted() bool {
@@ -7354,7 +7428,7 @@ type ListRetainedMessagesRequest struct {
 
 func (x *ListRetainedMessagesRequest) Reset() {
 	*x = ListRetainedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7366,7 +7440,7 @@ func (x *ListRetainedMessagesRequest) String() string {
 func (*ListRetainedMessagesRequest) ProtoMessage() {}
 
 func (x *ListRetainedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7379,7 +7453,7 @@ func (x *ListRetainedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRetainedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListRetainedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListRetainedMessagesRequest) GetTopic() string {
@@ -7423,7 +7497,7 @@ type ListRetainedMessagesReply struct {
 
 func (x *ListRetainedMessagesReply) Reset() {
 	*x = ListRetainedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7435,7 +7509,7 @@ func (x *ListRetainedMessagesReply) String() string {
 func (*ListRetainedMessagesReply) ProtoMessage() {}
 
 func (x *ListRetainedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7448,7 +7522,7 @@ func (x *ListRetainedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRetainedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListRetainedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListRetainedMessagesReply) GetMessages() []*RetainedMessage {
@@ -7482,7 +7556,7 @@ type RetainedMessage struct {
 
 func (x *RetainedMessage) Reset() {
 	*x = RetainedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7494,7 +7568,7 @@ func (x *RetainedMessage) String() string {
 func (*RetainedMessage) ProtoMessage() {}
 
 func (x *RetainedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7507,7 +7581,7 @@ func (x *RetainedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetainedMessage.ProtoReflect.Descriptor instead.
 func (*RetainedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RetainedMessage) GetName() string {
@@ -7551,7 +7625,7 @@ type DeleteRetainedMessageRequest struct {
 
 func (x *DeleteRetainedMessageRequest) Reset() {
 	*x = DeleteRetainedMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7563,7 +7637,7 @@ func (x *DeleteRetainedMessageRequest) String() string {
 func (*DeleteRetainedMessageRequest) ProtoMessage() {}
 
 func (x *DeleteRetainedMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7576,7 +7650,7 @@ func (x *DeleteRetainedMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRetainedMessageRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRetainedMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DeleteRetainedMessageRequest) GetTopic() string {
@@ -7604,7 +7678,7 @@ type DeleteRetainedMessageReply struct {
 
 func (x *DeleteRetainedMessageReply) Reset() {
 	*x = DeleteRetainedMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7616,7 +7690,7 @@ func (x *DeleteRetainedMessageReply) String() string {
 func (*DeleteRetainedMessageReply) ProtoMessage() {}
 
 func (x *DeleteRetainedMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7629,7 +7703,7 @@ func (x *DeleteRetainedMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRetainedMessageReply.ProtoReflect.Descriptor instead.
 func (*DeleteRetainedMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DeleteRetainedMessageReply) GetDeleted() bool {
@@ -7657,7 +7731,7 @@ type ListUnfinishedMessagesRequest struct {
 
 func (x *ListUnfinishedMessagesRequest) Reset() {
 	*x = ListUnfinishedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7669,7 +7743,7 @@ func (x *ListUnfinishedMessagesRequest) String() string {
 func (*ListUnfinishedMessagesRequest) ProtoMessage() {}
 
 func (x *ListUnfinishedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7682,7 +7756,7 @@ func (x *ListUnfinishedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUnfinishedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListUnfinishedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ListUnfinishedMessagesRequest) GetGroup() string {
@@ -7730,7 +7804,7 @@ type ListUnfinishedMessagesReply struct {
 
 func (x *ListUnfinishedMessagesReply) Reset() {
 	*x = ListUnfinishedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7742,7 +7816,7 @@ func (x *ListUnfinishedMessagesReply) String() string {
 func (*ListUnfinishedMessagesReply) ProtoMessage() {}
 
 func (x *ListUnfinishedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7755,7 +7829,7 @@ func (x *ListUnfinishedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUnfinishedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListUnfinishedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListUnfinishedMessagesReply) GetMessages() []*UnfinishedMessage {
@@ -7820,7 +7894,7 @@ type UnfinishedMessage struct {
 
 func (x *UnfinishedMessage) Reset() {
 	*x = UnfinishedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7832,7 +7906,7 @@ func (x *UnfinishedMessage) String() string {
 func (*UnfinishedMessage) ProtoMessage() {}
 
 func (x *UnfinishedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7845,7 +7919,7 @@ func (x *UnfinishedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnfinishedMessage.ProtoReflect.Descriptor instead.
 func (*UnfinishedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *UnfinishedMessage) GetMessageId() []byte {
@@ -7954,7 +8028,7 @@ type RetryMessagesRequest struct {
 
 func (x *RetryMessagesRequest) Reset() {
 	*x = RetryMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7966,7 +8040,7 @@ func (x *RetryMessagesRequest) String() string {
 func (*RetryMessagesRequest) ProtoMessage() {}
 
 func (x *RetryMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7979,7 +8053,7 @@ func (x *RetryMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RetryMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RetryMessagesRequest) GetGroup() string {
@@ -8037,7 +8111,7 @@ type RetryMessagesReply struct {
 
 func (x *RetryMessagesReply) Reset() {
 	*x = RetryMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8049,7 +8123,7 @@ func (x *RetryMessagesReply) String() string {
 func (*RetryMessagesReply) ProtoMessage() {}
 
 func (x *RetryMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8062,7 +8136,7 @@ func (x *RetryMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryMessagesReply.ProtoReflect.Descriptor instead.
 func (*RetryMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RetryMessagesReply) GetMessages() uint64 {
@@ -8094,7 +8168,7 @@ type ListDelayedMessagesRequest struct {
 
 func (x *ListDelayedMessagesRequest) Reset() {
 	*x = ListDelayedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8106,7 +8180,7 @@ func (x *ListDelayedMessagesRequest) String() string {
 func (*ListDelayedMessagesRequest) ProtoMessage() {}
 
 func (x *ListDelayedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8119,7 +8193,7 @@ func (x *ListDelayedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDelayedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListDelayedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ListDelayedMessagesRequest) GetTopic() string {
@@ -8158,7 +8232,7 @@ type ListDelayedMessagesReply struct {
 
 func (x *ListDelayedMessagesReply) Reset() {
 	*x = ListDelayedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8170,7 +8244,7 @@ func (x *ListDelayedMessagesReply) String() string {
 func (*ListDelayedMessagesReply) ProtoMessage() {}
 
 func (x *ListDelayedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8183,7 +8257,7 @@ func (x *ListDelayedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDelayedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListDelayedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListDelayedMessagesReply) GetMessages() []*DelayedMessage {
@@ -8222,7 +8296,7 @@ type DelayedMessage struct {
 
 func (x *DelayedMessage) Reset() {
 	*x = DelayedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8234,7 +8308,7 @@ func (x *DelayedMessage) String() string {
 func (*DelayedMessage) ProtoMessage() {}
 
 func (x *DelayedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8247,7 +8321,7 @@ func (x *DelayedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelayedMessage.ProtoReflect.Descriptor instead.
 func (*DelayedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *DelayedMessage) GetMessageId() []byte {
@@ -8296,7 +8370,7 @@ type ListConnectionsRequest struct {
 
 func (x *ListConnectionsRequest) Reset() {
 	*x = ListConnectionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8308,7 +8382,7 @@ func (x *ListConnectionsRequest) String() string {
 func (*ListConnectionsRequest) ProtoMessage() {}
 
 func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8321,7 +8395,7 @@ func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*ListConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListConnectionsRequest) GetServer() string {
@@ -8395,7 +8469,7 @@ type ListConnectionsReply struct {
 
 func (x *ListConnectionsReply) Reset() {
 	*x = ListConnectionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8407,7 +8481,7 @@ func (x *ListConnectionsReply) String() string {
 func (*ListConnectionsReply) ProtoMessage() {}
 
 func (x *ListConnectionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8420,7 +8494,7 @@ func (x *ListConnectionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsReply.ProtoReflect.Descriptor instead.
 func (*ListConnectionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ListConnectionsReply) GetConnections() []*Connection {
@@ -8467,7 +8541,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8479,7 +8553,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8492,7 +8566,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Connection) GetServer() string {
@@ -8565,7 +8639,7 @@ type CloseConnectionsRequest struct {
 
 func (x *CloseConnectionsRequest) Reset() {
 	*x = CloseConnectionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8577,7 +8651,7 @@ func (x *CloseConnectionsRequest) String() string {
 func (*CloseConnectionsRequest) ProtoMessage() {}
 
 func (x *CloseConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8590,7 +8664,7 @@ func (x *CloseConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*CloseConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *CloseConnectionsRequest) GetServer() string {
@@ -8648,7 +8722,7 @@ type CloseConnectionsReply struct {
 
 func (x *CloseConnectionsReply) Reset() {
 	*x = CloseConnectionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8660,7 +8734,7 @@ func (x *CloseConnectionsReply) String() string {
 func (*CloseConnectionsReply) ProtoMessage() {}
 
 func (x *CloseConnectionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8673,7 +8747,7 @@ func (x *CloseConnectionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseConnectionsReply.ProtoReflect.Descriptor instead.
 func (*CloseConnectionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CloseConnectionsReply) GetCount() uint32 {
@@ -8713,7 +8787,7 @@ type TopicSpace struct {
 
 func (x *TopicSpace) Reset() {
 	*x = TopicSpace{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8725,7 +8799,7 @@ func (x *TopicSpace) String() string {
 func (*TopicSpace) ProtoMessage() {}
 
 func (x *TopicSpace) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8738,7 +8812,7 @@ func (x *TopicSpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSpace.ProtoReflect.Descriptor instead.
 func (*TopicSpace) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *TopicSpace) GetTopic() string {
@@ -8802,7 +8876,7 @@ type EraseDeletedRequest struct {
 
 func (x *EraseDeletedRequest) Reset() {
 	*x = EraseDeletedRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8814,7 +8888,7 @@ func (x *EraseDeletedRequest) String() string {
 func (*EraseDeletedRequest) ProtoMessage() {}
 
 func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8827,7 +8901,7 @@ func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseDeletedRequest.ProtoReflect.Descriptor instead.
 func (*EraseDeletedRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *EraseDeletedRequest) GetErasureId() string {
@@ -8852,7 +8926,7 @@ type EraseDeletedReply struct {
 
 func (x *EraseDeletedReply) Reset() {
 	*x = EraseDeletedReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8864,7 +8938,7 @@ func (x *EraseDeletedReply) String() string {
 func (*EraseDeletedReply) ProtoMessage() {}
 
 func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8877,7 +8951,7 @@ func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseDeletedReply.ProtoReflect.Descriptor instead.
 func (*EraseDeletedReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *EraseDeletedReply) GetErasureId() string {
@@ -8923,7 +8997,7 @@ type NodeErasure struct {
 
 func (x *NodeErasure) Reset() {
 	*x = NodeErasure{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8935,7 +9009,7 @@ func (x *NodeErasure) String() string {
 func (*NodeErasure) ProtoMessage() {}
 
 func (x *NodeErasure) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8948,7 +9022,7 @@ func (x *NodeErasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeErasure.ProtoReflect.Descriptor instead.
 func (*NodeErasure) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *NodeErasure) GetNode() string {
@@ -9019,7 +9093,7 @@ type ListAuditRecordsRequest struct {
 
 func (x *ListAuditRecordsRequest) Reset() {
 	*x = ListAuditRecordsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9031,7 +9105,7 @@ func (x *ListAuditRecordsRequest) String() string {
 func (*ListAuditRecordsRequest) ProtoMessage() {}
 
 func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9044,7 +9118,7 @@ func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ListAuditRecordsRequest) GetSinceTimeMs() int64 {
@@ -9116,7 +9190,7 @@ type ListAuditRecordsReply struct {
 
 func (x *ListAuditRecordsReply) Reset() {
 	*x = ListAuditRecordsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9128,7 +9202,7 @@ func (x *ListAuditRecordsReply) String() string {
 func (*ListAuditRecordsReply) ProtoMessage() {}
 
 func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9141,7 +9215,7 @@ func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsReply.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ListAuditRecordsReply) GetRecords() []*AuditRecord {
@@ -9193,7 +9267,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9205,7 +9279,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9218,7 +9292,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *AuditRecord) GetTimeMs() int64 {
@@ -9324,7 +9398,7 @@ type CancelMessageRequest struct {
 
 func (x *CancelMessageRequest) Reset() {
 	*x = CancelMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9336,7 +9410,7 @@ func (x *CancelMessageRequest) String() string {
 func (*CancelMessageRequest) ProtoMessage() {}
 
 func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9349,7 +9423,7 @@ func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageRequest.ProtoReflect.Descriptor instead.
 func (*CancelMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CancelMessageRequest) GetMessageId() []byte {
@@ -9374,7 +9448,7 @@ type CancelMessageReply struct {
 
 func (x *CancelMessageReply) Reset() {
 	*x = CancelMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9386,7 +9460,7 @@ func (x *CancelMessageReply) String() string {
 func (*CancelMessageReply) ProtoMessage() {}
 
 func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9399,7 +9473,7 @@ func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageReply.ProtoReflect.Descriptor instead.
 func (*CancelMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *CancelMessageReply) GetTopic() string {
@@ -9455,7 +9529,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9467,7 +9541,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9480,7 +9554,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Transaction) GetTransactionId() []byte {
@@ -9585,7 +9659,7 @@ type TransactionEvent struct {
 
 func (x *TransactionEvent) Reset() {
 	*x = TransactionEvent{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9597,7 +9671,7 @@ func (x *TransactionEvent) String() string {
 func (*TransactionEvent) ProtoMessage() {}
 
 func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9610,7 +9684,7 @@ func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionEvent.ProtoReflect.Descriptor instead.
 func (*TransactionEvent) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *TransactionEvent) GetKind() TransactionEventKind {
@@ -9692,7 +9766,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9704,7 +9778,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9717,7 +9791,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ListTransactionsRequest) GetInDoubt() bool {
@@ -9788,7 +9862,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9800,7 +9874,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9813,7 +9887,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*Transaction {
@@ -9862,7 +9936,7 @@ type GetTransactionRequest struct {
 
 func (x *GetTransactionRequest) Reset() {
 	*x = GetTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9874,7 +9948,7 @@ func (x *GetTransactionRequest) String() string {
 func (*GetTransactionRequest) ProtoMessage() {}
 
 func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9887,7 +9961,7 @@ func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *GetTransactionRequest) GetTransactionId() []byte {
@@ -9910,7 +9984,7 @@ type GetTransactionReply struct {
 
 func (x *GetTransactionReply) Reset() {
 	*x = GetTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9922,7 +9996,7 @@ func (x *GetTransactionReply) String() string {
 func (*GetTransactionReply) ProtoMessage() {}
 
 func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9935,7 +10009,7 @@ func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionReply.ProtoReflect.Descriptor instead.
 func (*GetTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *GetTransactionReply) GetTransaction() *Transaction {
@@ -9963,7 +10037,7 @@ type CheckTransactionRequest struct {
 
 func (x *CheckTransactionRequest) Reset() {
 	*x = CheckTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9975,7 +10049,7 @@ func (x *CheckTransactionRequest) String() string {
 func (*CheckTransactionRequest) ProtoMessage() {}
 
 func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9988,7 +10062,7 @@ func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionRequest.ProtoReflect.Descriptor instead.
 func (*CheckTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *CheckTransactionRequest) GetTransactionId() []byte {
@@ -10009,7 +10083,7 @@ type CheckTransactionReply struct {
 
 func (x *CheckTransactionReply) Reset() {
 	*x = CheckTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10021,7 +10095,7 @@ func (x *CheckTransactionReply) String() string {
 func (*CheckTransactionReply) ProtoMessage() {}
 
 func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10034,7 +10108,7 @@ func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionReply.ProtoReflect.Descriptor instead.
 func (*CheckTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *CheckTransactionReply) GetSessions() uint32 {
@@ -10061,7 +10135,7 @@ type DecideTransactionRequest struct {
 
 func (x *DecideTransactionRequest) Reset() {
 	*x = DecideTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10073,7 +10147,7 @@ func (x *DecideTransactionRequest) String() string {
 func (*DecideTransactionRequest) ProtoMessage() {}
 
 func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10086,7 +10160,7 @@ func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DecideTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *DecideTransactionRequest) GetTransactionId() []byte {
@@ -10128,7 +10202,7 @@ type DecideTransactionReply struct {
 
 func (x *DecideTransactionReply) Reset() {
 	*x = DecideTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10140,7 +10214,7 @@ func (x *DecideTransactionReply) String() string {
 func (*DecideTransactionReply) ProtoMessage() {}
 
 func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10153,7 +10227,7 @@ func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionReply.ProtoReflect.Descriptor instead.
 func (*DecideTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *DecideTransactionReply) GetTransaction() *Transaction {
@@ -10186,7 +10260,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10198,7 +10272,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10211,7 +10285,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Mirror) GetName() string {
@@ -10284,7 +10358,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10296,7 +10370,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10309,7 +10383,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *MirroredTopic) GetTopic() string {
@@ -10379,7 +10453,7 @@ type CreateMirrorRequest struct {
 
 func (x *CreateMirrorRequest) Reset() {
 	*x = CreateMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10391,7 +10465,7 @@ func (x *CreateMirrorRequest) String() string {
 func (*CreateMirrorRequest) ProtoMessage() {}
 
 func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10404,7 +10478,7 @@ func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMirrorRequest.ProtoReflect.Descriptor instead.
 func (*CreateMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *CreateMirrorRequest) GetName() string {
@@ -10474,7 +10548,7 @@ type GetMirrorRequest struct {
 
 func (x *GetMirrorRequest) Reset() {
 	*x = GetMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10486,7 +10560,7 @@ func (x *GetMirrorRequest) String() string {
 func (*GetMirrorRequest) ProtoMessage() {}
 
 func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10499,7 +10573,7 @@ func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *GetMirrorRequest) GetName() string {
@@ -10520,7 +10594,7 @@ type MirrorReply struct {
 
 func (x *MirrorReply) Reset() {
 	*x = MirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10532,7 +10606,7 @@ func (x *MirrorReply) String() string {
 func (*MirrorReply) ProtoMessage() {}
 
 func (x *MirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10545,7 +10619,7 @@ func (x *MirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReply.ProtoReflect.Descriptor instead.
 func (*MirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *MirrorReply) GetMirror() *Mirror {
@@ -10564,7 +10638,7 @@ type ListMirrorsRequest struct {
 
 func (x *ListMirrorsRequest) Reset() {
 	*x = ListMirrorsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10576,7 +10650,7 @@ func (x *ListMirrorsRequest) String() string {
 func (*ListMirrorsRequest) ProtoMessage() {}
 
 func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10589,7 +10663,7 @@ func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListMirrorsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
 }
 
 // The mirrors.
@@ -10603,7 +10677,7 @@ type ListMirrorsReply struct {
 
 func (x *ListMirrorsReply) Reset() {
 	*x = ListMirrorsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10615,7 +10689,7 @@ func (x *ListMirrorsReply) String() string {
 func (*ListMirrorsReply) ProtoMessage() {}
 
 func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10628,7 +10702,7 @@ func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsReply.ProtoReflect.Descriptor instead.
 func (*ListMirrorsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *ListMirrorsReply) GetMirrors() []*Mirror {
@@ -10649,7 +10723,7 @@ type DeleteMirrorRequest struct {
 
 func (x *DeleteMirrorRequest) Reset() {
 	*x = DeleteMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10661,7 +10735,7 @@ func (x *DeleteMirrorRequest) String() string {
 func (*DeleteMirrorRequest) ProtoMessage() {}
 
 func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10674,7 +10748,7 @@ func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DeleteMirrorRequest) GetName() string {
@@ -10693,7 +10767,7 @@ type DeleteMirrorReply struct {
 
 func (x *DeleteMirrorReply) Reset() {
 	*x = DeleteMirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10705,7 +10779,7 @@ func (x *DeleteMirrorReply) String() string {
 func (*DeleteMirrorReply) ProtoMessage() {}
 
 func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10718,7 +10792,7 @@ func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorReply.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
 }
 
 // From another cluster: describes a topic, if the caller may mirror it.
@@ -10734,7 +10808,7 @@ type GetMirrorSourceRequest struct {
 
 func (x *GetMirrorSourceRequest) Reset() {
 	*x = GetMirrorSourceRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10746,7 +10820,7 @@ func (x *GetMirrorSourceRequest) String() string {
 func (*GetMirrorSourceRequest) ProtoMessage() {}
 
 func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10759,7 +10833,7 @@ func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorSourceRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorSourceRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *GetMirrorSourceRequest) GetTopic() string {
@@ -10799,7 +10873,7 @@ type MirrorSource struct {
 
 func (x *MirrorSource) Reset() {
 	*x = MirrorSource{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10811,7 +10885,7 @@ func (x *MirrorSource) String() string {
 func (*MirrorSource) ProtoMessage() {}
 
 func (x *MirrorSource) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10824,7 +10898,7 @@ func (x *MirrorSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSource.ProtoReflect.Descriptor instead.
 func (*MirrorSource) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *MirrorSource) GetSite() string {
@@ -10895,7 +10969,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10907,7 +10981,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10920,7 +10994,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *MirrorCheckpoint) GetQueue() uint32 {
@@ -10979,7 +11053,7 @@ type BrowseForMirrorRequest struct {
 
 func (x *BrowseForMirrorRequest) Reset() {
 	*x = BrowseForMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10991,7 +11065,7 @@ func (x *BrowseForMirrorRequest) String() string {
 func (*BrowseForMirrorRequest) ProtoMessage() {}
 
 func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11004,7 +11078,7 @@ func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseForMirrorRequest.ProtoReflect.Descriptor instead.
 func (*BrowseForMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *BrowseForMirrorRequest) GetTopic() string {
@@ -11066,7 +11140,7 @@ type MirrorOrigin struct {
 
 func (x *MirrorOrigin) Reset() {
 	*x = MirrorOrigin{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11078,7 +11152,7 @@ func (x *MirrorOrigin) String() string {
 func (*MirrorOrigin) ProtoMessage() {}
 
 func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11091,7 +11165,7 @@ func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorOrigin.ProtoReflect.Descriptor instead.
 func (*MirrorOrigin) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *MirrorOrigin) GetSite() string {
@@ -11141,7 +11215,7 @@ type MirrorCopy struct {
 
 func (x *MirrorCopy) Reset() {
 	*x = MirrorCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11153,7 +11227,7 @@ func (x *MirrorCopy) String() string {
 func (*MirrorCopy) ProtoMessage() {}
 
 func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11166,7 +11240,7 @@ func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCopy.ProtoReflect.Descriptor instead.
 func (*MirrorCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *MirrorCopy) GetOrigin() *MirrorOrigin {
@@ -11219,7 +11293,7 @@ type MirrorBatch struct {
 
 func (x *MirrorBatch) Reset() {
 	*x = MirrorBatch{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11231,7 +11305,7 @@ func (x *MirrorBatch) String() string {
 func (*MirrorBatch) ProtoMessage() {}
 
 func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11244,7 +11318,7 @@ func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBatch.ProtoReflect.Descriptor instead.
 func (*MirrorBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *MirrorBatch) GetCopy() *MirrorCopy {
@@ -11285,7 +11359,7 @@ type MirrorFinished struct {
 
 func (x *MirrorFinished) Reset() {
 	*x = MirrorFinished{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11297,7 +11371,7 @@ func (x *MirrorFinished) String() string {
 func (*MirrorFinished) ProtoMessage() {}
 
 func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11310,7 +11384,7 @@ func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorFinished.ProtoReflect.Descriptor instead.
 func (*MirrorFinished) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *MirrorFinished) GetGroup() string {
@@ -11369,7 +11443,7 @@ type MirrorPage struct {
 
 func (x *MirrorPage) Reset() {
 	*x = MirrorPage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11381,7 +11455,7 @@ func (x *MirrorPage) String() string {
 func (*MirrorPage) ProtoMessage() {}
 
 func (x *MirrorPage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11394,7 +11468,7 @@ func (x *MirrorPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPage.ProtoReflect.Descriptor instead.
 func (*MirrorPage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *MirrorPage) GetTopic() *MirrorSource {
@@ -11477,7 +11551,7 @@ type MirrorFilter struct {
 
 func (x *MirrorFilter) Reset() {
 	*x = MirrorFilter{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11489,7 +11563,7 @@ func (x *MirrorFilter) String() string {
 func (*MirrorFilter) ProtoMessage() {}
 
 func (x *MirrorFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11502,7 +11576,7 @@ func (x *MirrorFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorFilter.ProtoReflect.Descriptor instead.
 func (*MirrorFilter) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *MirrorFilter) GetGroup() string {
@@ -11572,7 +11646,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11584,7 +11658,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11597,7 +11671,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *Webhook) GetName() string {
@@ -11734,7 +11808,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11746,7 +11820,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11759,7 +11833,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -11855,7 +11929,7 @@ type UpdateWebhookRequest struct {
 
 func (x *UpdateWebhookRequest) Reset() {
 	*x = UpdateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11867,7 +11941,7 @@ func (x *UpdateWebhookRequest) String() string {
 func (*UpdateWebhookRequest) ProtoMessage() {}
 
 func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11880,7 +11954,7 @@ func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*UpdateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *UpdateWebhookRequest) GetName() string {
@@ -11945,7 +12019,7 @@ type GetWebhookRequest struct {
 
 func (x *GetWebhookRequest) Reset() {
 	*x = GetWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11957,7 +12031,7 @@ func (x *GetWebhookRequest) String() string {
 func (*GetWebhookRequest) ProtoMessage() {}
 
 func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11970,7 +12044,7 @@ func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWebhookRequest.ProtoReflect.Descriptor instead.
 func (*GetWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *GetWebhookRequest) GetName() string {
@@ -11998,7 +12072,7 @@ type WebhookReply struct {
 
 func (x *WebhookReply) Reset() {
 	*x = WebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12010,7 +12084,7 @@ func (x *WebhookReply) String() string {
 func (*WebhookReply) ProtoMessage() {}
 
 func (x *WebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12023,7 +12097,7 @@ func (x *WebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookReply.ProtoReflect.Descriptor instead.
 func (*WebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *WebhookReply) GetWebhook() *Webhook {
@@ -12046,7 +12120,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12058,7 +12132,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12071,7 +12145,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -12097,7 +12171,7 @@ type DeleteWebhookReply struct {
 
 func (x *DeleteWebhookReply) Reset() {
 	*x = DeleteWebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12109,7 +12183,7 @@ func (x *DeleteWebhookReply) String() string {
 func (*DeleteWebhookReply) ProtoMessage() {}
 
 func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12122,7 +12196,7 @@ func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookReply.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
 }
 
 // Lists the webhooks of the groups that the caller may see.
@@ -12134,7 +12208,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12146,7 +12220,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12159,7 +12233,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
 }
 
 // The webhooks.
@@ -12173,7 +12247,7 @@ type ListWebhooksReply struct {
 
 func (x *ListWebhooksReply) Reset() {
 	*x = ListWebhooksReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12185,7 +12259,7 @@ func (x *ListWebhooksReply) String() string {
 func (*ListWebhooksReply) ProtoMessage() {}
 
 func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12198,7 +12272,7 @@ func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksReply.ProtoReflect.Descriptor instead.
 func (*ListWebhooksReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *ListWebhooksReply) GetWebhooks() []*Webhook {
@@ -12233,7 +12307,7 @@ type Quotas struct {
 
 func (x *Quotas) Reset() {
 	*x = Quotas{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12245,7 +12319,7 @@ func (x *Quotas) String() string {
 func (*Quotas) ProtoMessage() {}
 
 func (x *Quotas) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12258,7 +12332,7 @@ func (x *Quotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quotas.ProtoReflect.Descriptor instead.
 func (*Quotas) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *Quotas) GetMessagesPerSecond() uint64 {
@@ -12325,7 +12399,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12337,7 +12411,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12350,7 +12424,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *Account) GetName() string {
@@ -12387,7 +12461,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12399,7 +12473,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12412,7 +12486,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -12440,7 +12514,7 @@ type CreateTenantReply struct {
 
 func (x *CreateTenantReply) Reset() {
 	*x = CreateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12452,7 +12526,7 @@ func (x *CreateTenantReply) String() string {
 func (*CreateTenantReply) ProtoMessage() {}
 
 func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12465,7 +12539,7 @@ func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantReply.ProtoReflect.Descriptor instead.
 func (*CreateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *CreateTenantReply) GetTenant() *Account {
@@ -12488,7 +12562,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12500,7 +12574,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12513,7 +12587,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -12541,7 +12615,7 @@ type UpdateTenantReply struct {
 
 func (x *UpdateTenantReply) Reset() {
 	*x = UpdateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12553,7 +12627,7 @@ func (x *UpdateTenantReply) String() string {
 func (*UpdateTenantReply) ProtoMessage() {}
 
 func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12566,7 +12640,7 @@ func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantReply.ProtoReflect.Descriptor instead.
 func (*UpdateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *UpdateTenantReply) GetTenant() *Account {
@@ -12587,7 +12661,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12599,7 +12673,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12612,7 +12686,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *DeleteTenantRequest) GetName() string {
@@ -12631,7 +12705,7 @@ type DeleteTenantReply struct {
 
 func (x *DeleteTenantReply) Reset() {
 	*x = DeleteTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12643,7 +12717,7 @@ func (x *DeleteTenantReply) String() string {
 func (*DeleteTenantReply) ProtoMessage() {}
 
 func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12656,7 +12730,7 @@ func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantReply.ProtoReflect.Descriptor instead.
 func (*DeleteTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
 }
 
 // Lists the tenants that the caller may see.
@@ -12668,7 +12742,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12680,7 +12754,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12693,7 +12767,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
 }
 
 // The tenants.
@@ -12707,7 +12781,7 @@ type ListTenantsReply struct {
 
 func (x *ListTenantsReply) Reset() {
 	*x = ListTenantsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12719,7 +12793,7 @@ func (x *ListTenantsReply) String() string {
 func (*ListTenantsReply) ProtoMessage() {}
 
 func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12732,7 +12806,7 @@ func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsReply.ProtoReflect.Descriptor instead.
 func (*ListTenantsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *ListTenantsReply) GetTenants() []*Account {
@@ -12753,7 +12827,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12765,7 +12839,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12778,7 +12852,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -12803,7 +12877,7 @@ type GetTenantReply struct {
 
 func (x *GetTenantReply) Reset() {
 	*x = GetTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12815,7 +12889,7 @@ func (x *GetTenantReply) String() string {
 func (*GetTenantReply) ProtoMessage() {}
 
 func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12828,7 +12902,7 @@ func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantReply.ProtoReflect.Descriptor instead.
 func (*GetTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *GetTenantReply) GetTenant() *Account {
@@ -12865,7 +12939,7 @@ type UpdateUserQuotasRequest struct {
 
 func (x *UpdateUserQuotasRequest) Reset() {
 	*x = UpdateUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12877,7 +12951,7 @@ func (x *UpdateUserQuotasRequest) String() string {
 func (*UpdateUserQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12890,7 +12964,7 @@ func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *UpdateUserQuotasRequest) GetName() string {
@@ -12918,7 +12992,7 @@ type UpdateUserQuotasReply struct {
 
 func (x *UpdateUserQuotasReply) Reset() {
 	*x = UpdateUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12930,7 +13004,7 @@ func (x *UpdateUserQuotasReply) String() string {
 func (*UpdateUserQuotasReply) ProtoMessage() {}
 
 func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12943,7 +13017,7 @@ func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *UpdateUserQuotasReply) GetUser() *Account {
@@ -12964,7 +13038,7 @@ type GetUserQuotasRequest struct {
 
 func (x *GetUserQuotasRequest) Reset() {
 	*x = GetUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12976,7 +13050,7 @@ func (x *GetUserQuotasRequest) String() string {
 func (*GetUserQuotasRequest) ProtoMessage() {}
 
 func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12989,7 +13063,7 @@ func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *GetUserQuotasRequest) GetName() string {
@@ -13010,7 +13084,7 @@ type GetUserQuotasReply struct {
 
 func (x *GetUserQuotasReply) Reset() {
 	*x = GetUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13022,7 +13096,7 @@ func (x *GetUserQuotasReply) String() string {
 func (*GetUserQuotasReply) ProtoMessage() {}
 
 func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13035,7 +13109,7 @@ func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *GetUserQuotasReply) GetUser() *Account {
@@ -13054,7 +13128,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13066,7 +13140,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13079,7 +13153,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
 }
 
 // The cluster as the responding node sees it.
@@ -13101,7 +13175,7 @@ type GetClusterStatusReply struct {
 
 func (x *GetClusterStatusReply) Reset() {
 	*x = GetClusterStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13113,7 +13187,7 @@ func (x *GetClusterStatusReply) String() string {
 func (*GetClusterStatusReply) ProtoMessage() {}
 
 func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13126,7 +13200,7 @@ func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusReply.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *GetClusterStatusReply) GetCluster() string {
@@ -13187,7 +13261,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13199,7 +13273,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13212,7 +13286,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *NodeStatus) GetNode() string {
@@ -13289,7 +13363,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13301,7 +13375,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13314,7 +13388,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *ShardStatus) GetShard() uint32 {
@@ -13382,7 +13456,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13394,7 +13468,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13407,7 +13481,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
 }
 
 // All nodes known to the responding node. For a node's own report, call GetNode on that node.
@@ -13425,7 +13499,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13437,7 +13511,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13450,7 +13524,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *ListNodesReply) GetCluster() string {
@@ -13488,7 +13562,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13500,7 +13574,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13513,7 +13587,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -13545,7 +13619,7 @@ type GetNodeReply struct {
 
 func (x *GetNodeReply) Reset() {
 	*x = GetNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13557,7 +13631,7 @@ func (x *GetNodeReply) String() string {
 func (*GetNodeReply) ProtoMessage() {}
 
 func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13570,7 +13644,7 @@ func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReply.ProtoReflect.Descriptor instead.
 func (*GetNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *GetNodeReply) GetCluster() string {
@@ -13694,7 +13768,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13706,7 +13780,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13719,7 +13793,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *NodeReport) GetVersion() string {
@@ -14017,7 +14091,7 @@ type DatabaseConflict struct {
 
 func (x *DatabaseConflict) Reset() {
 	*x = DatabaseConflict{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14029,7 +14103,7 @@ func (x *DatabaseConflict) String() string {
 func (*DatabaseConflict) ProtoMessage() {}
 
 func (x *DatabaseConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14042,7 +14116,7 @@ func (x *DatabaseConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseConflict.ProtoReflect.Descriptor instead.
 func (*DatabaseConflict) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *DatabaseConflict) GetGroup() string {
@@ -14081,7 +14155,7 @@ type UnreadTopic struct {
 
 func (x *UnreadTopic) Reset() {
 	*x = UnreadTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14093,7 +14167,7 @@ func (x *UnreadTopic) String() string {
 func (*UnreadTopic) ProtoMessage() {}
 
 func (x *UnreadTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14106,7 +14180,7 @@ func (x *UnreadTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreadTopic.ProtoReflect.Descriptor instead.
 func (*UnreadTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *UnreadTopic) GetGroup() string {
@@ -14147,7 +14221,7 @@ type ExpiringCredential struct {
 
 func (x *ExpiringCredential) Reset() {
 	*x = ExpiringCredential{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14159,7 +14233,7 @@ func (x *ExpiringCredential) String() string {
 func (*ExpiringCredential) ProtoMessage() {}
 
 func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14172,7 +14246,7 @@ func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpiringCredential.ProtoReflect.Descriptor instead.
 func (*ExpiringCredential) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *ExpiringCredential) GetUser() string {
@@ -14218,7 +14292,7 @@ type UpgradeStatus struct {
 
 func (x *UpgradeStatus) Reset() {
 	*x = UpgradeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14230,7 +14304,7 @@ func (x *UpgradeStatus) String() string {
 func (*UpgradeStatus) ProtoMessage() {}
 
 func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14243,7 +14317,7 @@ func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStatus.ProtoReflect.Descriptor instead.
 func (*UpgradeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *UpgradeStatus) GetHolds() bool {
@@ -14284,7 +14358,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14296,7 +14370,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14309,7 +14383,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *NodeLoad) GetBusyPercent() uint32 {
@@ -14350,7 +14424,7 @@ type BusyTopic struct {
 
 func (x *BusyTopic) Reset() {
 	*x = BusyTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14362,7 +14436,7 @@ func (x *BusyTopic) String() string {
 func (*BusyTopic) ProtoMessage() {}
 
 func (x *BusyTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14375,7 +14449,7 @@ func (x *BusyTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BusyTopic.ProtoReflect.Descriptor instead.
 func (*BusyTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *BusyTopic) GetTopic() string {
@@ -14431,7 +14505,7 @@ type NodeSetup struct {
 
 func (x *NodeSetup) Reset() {
 	*x = NodeSetup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14443,7 +14517,7 @@ func (x *NodeSetup) String() string {
 func (*NodeSetup) ProtoMessage() {}
 
 func (x *NodeSetup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14456,7 +14530,7 @@ func (x *NodeSetup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSetup.ProtoReflect.Descriptor instead.
 func (*NodeSetup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *NodeSetup) GetPublicListeners() []string {
@@ -14521,7 +14595,7 @@ type NodeZone struct {
 
 func (x *NodeZone) Reset() {
 	*x = NodeZone{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14533,7 +14607,7 @@ func (x *NodeZone) String() string {
 func (*NodeZone) ProtoMessage() {}
 
 func (x *NodeZone) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14546,7 +14620,7 @@ func (x *NodeZone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeZone.ProtoReflect.Descriptor instead.
 func (*NodeZone) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *NodeZone) GetNode() string {
@@ -14580,7 +14654,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14592,7 +14666,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14605,7 +14679,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *DiskStatus) GetSyncMs() uint64 {
@@ -14651,7 +14725,7 @@ type StalledReplica struct {
 
 func (x *StalledReplica) Reset() {
 	*x = StalledReplica{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14663,7 +14737,7 @@ func (x *StalledReplica) String() string {
 func (*StalledReplica) ProtoMessage() {}
 
 func (x *StalledReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14676,7 +14750,7 @@ func (x *StalledReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledReplica.ProtoReflect.Descriptor instead.
 func (*StalledReplica) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *StalledReplica) GetShard() uint32 {
@@ -14717,7 +14791,7 @@ type BlockedKey struct {
 
 func (x *BlockedKey) Reset() {
 	*x = BlockedKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14729,7 +14803,7 @@ func (x *BlockedKey) String() string {
 func (*BlockedKey) ProtoMessage() {}
 
 func (x *BlockedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14742,7 +14816,7 @@ func (x *BlockedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedKey.ProtoReflect.Descriptor instead.
 func (*BlockedKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *BlockedKey) GetTopic() string {
@@ -14793,7 +14867,7 @@ type StalledConsumers struct {
 
 func (x *StalledConsumers) Reset() {
 	*x = StalledConsumers{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14805,7 +14879,7 @@ func (x *StalledConsumers) String() string {
 func (*StalledConsumers) ProtoMessage() {}
 
 func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14818,7 +14892,7 @@ func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledConsumers.ProtoReflect.Descriptor instead.
 func (*StalledConsumers) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *StalledConsumers) GetGroup() string {
@@ -14869,7 +14943,7 @@ type StalledGroup struct {
 
 func (x *StalledGroup) Reset() {
 	*x = StalledGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14881,7 +14955,7 @@ func (x *StalledGroup) String() string {
 func (*StalledGroup) ProtoMessage() {}
 
 func (x *StalledGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14894,7 +14968,7 @@ func (x *StalledGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledGroup.ProtoReflect.Descriptor instead.
 func (*StalledGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *StalledGroup) GetGroup() string {
@@ -14924,7 +14998,7 @@ type UnprotectedGroup struct {
 
 func (x *UnprotectedGroup) Reset() {
 	*x = UnprotectedGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14936,7 +15010,7 @@ func (x *UnprotectedGroup) String() string {
 func (*UnprotectedGroup) ProtoMessage() {}
 
 func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14949,7 +15023,7 @@ func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnprotectedGroup.ProtoReflect.Descriptor instead.
 func (*UnprotectedGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *UnprotectedGroup) GetGroup() string {
@@ -14977,7 +15051,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14989,7 +15063,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15002,7 +15076,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *GetHistoryRequest) GetLimit() uint32 {
@@ -15031,7 +15105,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15043,7 +15117,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15056,7 +15130,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *GetHistoryReply) GetCluster() string {
@@ -15141,7 +15215,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15153,7 +15227,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15166,7 +15240,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *HistorySample) GetTimeMs() int64 {
@@ -15311,7 +15385,7 @@ type GetFlowsRequest struct {
 
 func (x *GetFlowsRequest) Reset() {
 	*x = GetFlowsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15323,7 +15397,7 @@ func (x *GetFlowsRequest) String() string {
 func (*GetFlowsRequest) ProtoMessage() {}
 
 func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15336,7 +15410,7 @@ func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
 }
 
 // One node's flows, with the rates of the last 20 to 30 s. For the cluster's, ask every node and add them up.
@@ -15356,7 +15430,7 @@ type GetFlowsReply struct {
 
 func (x *GetFlowsReply) Reset() {
 	*x = GetFlowsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15368,7 +15442,7 @@ func (x *GetFlowsReply) String() string {
 func (*GetFlowsReply) ProtoMessage() {}
 
 func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15381,7 +15455,7 @@ func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsReply.ProtoReflect.Descriptor instead.
 func (*GetFlowsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *GetFlowsReply) GetCluster() string {
@@ -15427,7 +15501,7 @@ type ProducerFlow struct {
 
 func (x *ProducerFlow) Reset() {
 	*x = ProducerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15439,7 +15513,7 @@ func (x *ProducerFlow) String() string {
 func (*ProducerFlow) ProtoMessage() {}
 
 func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15452,7 +15526,7 @@ func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerFlow.ProtoReflect.Descriptor instead.
 func (*ProducerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *ProducerFlow) GetGroup() string {
@@ -15495,7 +15569,7 @@ type ConsumerFlow struct {
 
 func (x *ConsumerFlow) Reset() {
 	*x = ConsumerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15507,7 +15581,7 @@ func (x *ConsumerFlow) String() string {
 func (*ConsumerFlow) ProtoMessage() {}
 
 func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15520,7 +15594,7 @@ func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerFlow.ProtoReflect.Descriptor instead.
 func (*ConsumerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *ConsumerFlow) GetGroup() string {
@@ -15582,7 +15656,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15594,7 +15668,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15607,7 +15681,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *GatewayStatus) GetGateway() string {
@@ -15688,7 +15762,7 @@ type GroupLag struct {
 
 func (x *GroupLag) Reset() {
 	*x = GroupLag{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15700,7 +15774,7 @@ func (x *GroupLag) String() string {
 func (*GroupLag) ProtoMessage() {}
 
 func (x *GroupLag) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15713,7 +15787,7 @@ func (x *GroupLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLag.ProtoReflect.Descriptor instead.
 func (*GroupLag) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *GroupLag) GetGroup() string {
@@ -15790,7 +15864,7 @@ type DeadLetterCounts struct {
 
 func (x *DeadLetterCounts) Reset() {
 	*x = DeadLetterCounts{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15802,7 +15876,7 @@ func (x *DeadLetterCounts) String() string {
 func (*DeadLetterCounts) ProtoMessage() {}
 
 func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15815,7 +15889,7 @@ func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCounts.ProtoReflect.Descriptor instead.
 func (*DeadLetterCounts) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *DeadLetterCounts) GetGroups() []*DeadLetterCount {
@@ -15840,7 +15914,7 @@ type DeadLetterCount struct {
 
 func (x *DeadLetterCount) Reset() {
 	*x = DeadLetterCount{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15852,7 +15926,7 @@ func (x *DeadLetterCount) String() string {
 func (*DeadLetterCount) ProtoMessage() {}
 
 func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15865,7 +15939,7 @@ func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCount.ProtoReflect.Descriptor instead.
 func (*DeadLetterCount) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *DeadLetterCount) GetGroup() string {
@@ -15902,7 +15976,7 @@ type CertificateStatus struct {
 
 func (x *CertificateStatus) Reset() {
 	*x = CertificateStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15914,7 +15988,7 @@ func (x *CertificateStatus) String() string {
 func (*CertificateStatus) ProtoMessage() {}
 
 func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15927,7 +16001,7 @@ func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateStatus.ProtoReflect.Descriptor instead.
 func (*CertificateStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *CertificateStatus) GetShownTo() string {
@@ -15957,7 +16031,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15969,7 +16043,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15982,7 +16056,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *ListShardsRequest) GetFirstShard() uint32 {
@@ -16014,7 +16088,7 @@ type ListShardsReply struct {
 
 func (x *ListShardsReply) Reset() {
 	*x = ListShardsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16026,7 +16100,7 @@ func (x *ListShardsReply) String() string {
 func (*ListShardsReply) ProtoMessage() {}
 
 func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16039,7 +16113,7 @@ func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsReply.ProtoReflect.Descriptor instead.
 func (*ListShardsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *ListShardsReply) GetCluster() string {
@@ -16076,7 +16150,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16088,7 +16162,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16101,7 +16175,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *BeginBackupRequest) GetSession() uint64 {
@@ -16131,7 +16205,7 @@ type BeginBackupReply struct {
 
 func (x *BeginBackupReply) Reset() {
 	*x = BeginBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16143,7 +16217,7 @@ func (x *BeginBackupReply) String() string {
 func (*BeginBackupReply) ProtoMessage() {}
 
 func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16156,7 +16230,7 @@ func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupReply.ProtoReflect.Descriptor instead.
 func (*BeginBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *BeginBackupReply) GetShards() []*BackupShard {
@@ -16194,7 +16268,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16206,7 +16280,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16219,7 +16293,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -16275,7 +16349,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16287,7 +16361,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16300,7 +16374,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *ConfirmBackupRequest) GetSession() uint64 {
@@ -16319,7 +16393,7 @@ type ConfirmBackupReply struct {
 
 func (x *ConfirmBackupReply) Reset() {
 	*x = ConfirmBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16331,7 +16405,7 @@ func (x *ConfirmBackupReply) String() string {
 func (*ConfirmBackupReply) ProtoMessage() {}
 
 func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16344,7 +16418,7 @@ func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupReply.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
 }
 
 // Asks for a page of a captured shard.
@@ -16370,7 +16444,7 @@ type GetBackupPageRequest struct {
 
 func (x *GetBackupPageRequest) Reset() {
 	*x = GetBackupPageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16382,7 +16456,7 @@ func (x *GetBackupPageRequest) String() string {
 func (*GetBackupPageRequest) ProtoMessage() {}
 
 func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16395,7 +16469,7 @@ func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupPageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *GetBackupPageRequest) GetSession() uint64 {
@@ -16464,7 +16538,7 @@ type GetBackupPageReply struct {
 
 func (x *GetBackupPageReply) Reset() {
 	*x = GetBackupPageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16476,7 +16550,7 @@ func (x *GetBackupPageReply) String() string {
 func (*GetBackupPageReply) ProtoMessage() {}
 
 func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16489,7 +16563,7 @@ func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageReply.ProtoReflect.Descriptor instead.
 func (*GetBackupPageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *GetBackupPageReply) GetData() []byte {
@@ -16531,7 +16605,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16543,7 +16617,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16556,7 +16630,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *EndBackupRequest) GetSession() uint64 {
@@ -16575,7 +16649,7 @@ type EndBackupReply struct {
 
 func (x *EndBackupReply) Reset() {
 	*x = EndBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16587,7 +16661,7 @@ func (x *EndBackupReply) String() string {
 func (*EndBackupReply) ProtoMessage() {}
 
 func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16600,7 +16674,7 @@ func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupReply.ProtoReflect.Descriptor instead.
 func (*EndBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
 }
 
 // Asks for the responding node's replica of a shard. A node without one returns NOT_LEADER with the leader's address.
@@ -16614,7 +16688,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16626,7 +16700,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16639,7 +16713,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *GetShardRequest) GetShard() uint32 {
@@ -16664,7 +16738,7 @@ type GetShardReply struct {
 
 func (x *GetShardReply) Reset() {
 	*x = GetShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16676,7 +16750,7 @@ func (x *GetShardReply) String() string {
 func (*GetShardReply) ProtoMessage() {}
 
 func (x *GetShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16689,7 +16763,7 @@ func (x *GetShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardReply.ProtoReflect.Descriptor instead.
 func (*GetShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *GetShardReply) GetCluster() string {
@@ -16744,7 +16818,7 @@ type ShardReport struct {
 
 func (x *ShardReport) Reset() {
 	*x = ShardReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16756,7 +16830,7 @@ func (x *ShardReport) String() string {
 func (*ShardReport) ProtoMessage() {}
 
 func (x *ShardReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16769,7 +16843,7 @@ func (x *ShardReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReport.ProtoReflect.Descriptor instead.
 func (*ShardReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *ShardReport) GetStatus() *ShardStatus {
@@ -16870,7 +16944,7 @@ type PeerCopy struct {
 
 func (x *PeerCopy) Reset() {
 	*x = PeerCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16882,7 +16956,7 @@ func (x *PeerCopy) String() string {
 func (*PeerCopy) ProtoMessage() {}
 
 func (x *PeerCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16895,7 +16969,7 @@ func (x *PeerCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCopy.ProtoReflect.Descriptor instead.
 func (*PeerCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *PeerCopy) GetNode() string {
@@ -16977,7 +17051,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16989,7 +17063,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17002,7 +17076,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *Operation) GetOperation() uint64 {
@@ -17120,7 +17194,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17132,7 +17206,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17145,7 +17219,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *PlanStep) GetKind() PlanStepKind {
@@ -17193,7 +17267,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17205,7 +17279,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17218,7 +17292,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *AddNodeRequest) GetNode() string {
@@ -17265,7 +17339,7 @@ type AddNodeReply struct {
 
 func (x *AddNodeReply) Reset() {
 	*x = AddNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17277,7 +17351,7 @@ func (x *AddNodeReply) String() string {
 func (*AddNodeReply) ProtoMessage() {}
 
 func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17290,7 +17364,7 @@ func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeReply.ProtoReflect.Descriptor instead.
 func (*AddNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *AddNodeReply) GetSteps() []*PlanStep {
@@ -17327,7 +17401,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17339,7 +17413,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17352,7 +17426,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -17382,7 +17456,7 @@ type RemoveNodeReply struct {
 
 func (x *RemoveNodeReply) Reset() {
 	*x = RemoveNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17394,7 +17468,7 @@ func (x *RemoveNodeReply) String() string {
 func (*RemoveNodeReply) ProtoMessage() {}
 
 func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17407,7 +17481,7 @@ func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*RemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *RemoveNodeReply) GetSteps() []*PlanStep {
@@ -17444,7 +17518,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17456,7 +17530,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17469,7 +17543,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *ReplaceNodeRequest) GetNode() string {
@@ -17523,7 +17597,7 @@ type ReplaceNodeReply struct {
 
 func (x *ReplaceNodeReply) Reset() {
 	*x = ReplaceNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17535,7 +17609,7 @@ func (x *ReplaceNodeReply) String() string {
 func (*ReplaceNodeReply) ProtoMessage() {}
 
 func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17548,7 +17622,7 @@ func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeReply.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *ReplaceNodeReply) GetSteps() []*PlanStep {
@@ -17587,7 +17661,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17599,7 +17673,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17612,7 +17686,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -17649,7 +17723,7 @@ type TransferShardReply struct {
 
 func (x *TransferShardReply) Reset() {
 	*x = TransferShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17661,7 +17735,7 @@ func (x *TransferShardReply) String() string {
 func (*TransferShardReply) ProtoMessage() {}
 
 func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17674,7 +17748,7 @@ func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardReply.ProtoReflect.Descriptor instead.
 func (*TransferShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *TransferShardReply) GetSteps() []*PlanStep {
@@ -17705,7 +17779,7 @@ type SyncShardTimeRequest struct {
 
 func (x *SyncShardTimeRequest) Reset() {
 	*x = SyncShardTimeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17717,7 +17791,7 @@ func (x *SyncShardTimeRequest) String() string {
 func (*SyncShardTimeRequest) ProtoMessage() {}
 
 func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17730,7 +17804,7 @@ func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeRequest.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *SyncShardTimeRequest) GetShard() uint32 {
@@ -17760,7 +17834,7 @@ type SyncShardTimeReply struct {
 
 func (x *SyncShardTimeReply) Reset() {
 	*x = SyncShardTimeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17772,7 +17846,7 @@ func (x *SyncShardTimeReply) String() string {
 func (*SyncShardTimeReply) ProtoMessage() {}
 
 func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17785,7 +17859,7 @@ func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeReply.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *SyncShardTimeReply) GetAheadMs() int64 {
@@ -17817,7 +17891,7 @@ type ResizeClusterRequest struct {
 
 func (x *ResizeClusterRequest) Reset() {
 	*x = ResizeClusterRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17829,7 +17903,7 @@ func (x *ResizeClusterRequest) String() string {
 func (*ResizeClusterRequest) ProtoMessage() {}
 
 func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17842,7 +17916,7 @@ func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ResizeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *ResizeClusterRequest) GetShardCount() uint32 {
@@ -17881,7 +17955,7 @@ type ResizeClusterReply struct {
 
 func (x *ResizeClusterReply) Reset() {
 	*x = ResizeClusterReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17893,7 +17967,7 @@ func (x *ResizeClusterReply) String() string {
 func (*ResizeClusterReply) ProtoMessage() {}
 
 func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17906,7 +17980,7 @@ func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterReply.ProtoReflect.Descriptor instead.
 func (*ResizeClusterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *ResizeClusterReply) GetShardCount() uint32 {
@@ -17943,7 +18017,7 @@ type SetZonesRequest struct {
 
 func (x *SetZonesRequest) Reset() {
 	*x = SetZonesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17955,7 +18029,7 @@ func (x *SetZonesRequest) String() string {
 func (*SetZonesRequest) ProtoMessage() {}
 
 func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17968,7 +18042,7 @@ func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesRequest.ProtoReflect.Descriptor instead.
 func (*SetZonesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *SetZonesRequest) GetZones() []*NodeZone {
@@ -17998,7 +18072,7 @@ type SetZonesReply struct {
 
 func (x *SetZonesReply) Reset() {
 	*x = SetZonesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18010,7 +18084,7 @@ func (x *SetZonesReply) String() string {
 func (*SetZonesReply) ProtoMessage() {}
 
 func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18023,7 +18097,7 @@ func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesReply.ProtoReflect.Descriptor instead.
 func (*SetZonesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *SetZonesReply) GetSteps() []*PlanStep {
@@ -18052,7 +18126,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18064,7 +18138,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18077,7 +18151,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *FinishUpgradeRequest) GetDryRun() bool {
@@ -18098,7 +18172,7 @@ type FinishUpgradeReply struct {
 
 func (x *FinishUpgradeReply) Reset() {
 	*x = FinishUpgradeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18110,7 +18184,7 @@ func (x *FinishUpgradeReply) String() string {
 func (*FinishUpgradeReply) ProtoMessage() {}
 
 func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18123,7 +18197,7 @@ func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeReply.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *FinishUpgradeReply) GetFeatures() []string {
@@ -18146,7 +18220,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18158,7 +18232,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18171,7 +18245,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -18199,7 +18273,7 @@ type DrainNodeReply struct {
 
 func (x *DrainNodeReply) Reset() {
 	*x = DrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18211,7 +18285,7 @@ func (x *DrainNodeReply) String() string {
 func (*DrainNodeReply) ProtoMessage() {}
 
 func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18224,7 +18298,7 @@ func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeReply.ProtoReflect.Descriptor instead.
 func (*DrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *DrainNodeReply) GetSteps() []*PlanStep {
@@ -18245,7 +18319,7 @@ type UndrainNodeRequest struct {
 
 func (x *UndrainNodeRequest) Reset() {
 	*x = UndrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18257,7 +18331,7 @@ func (x *UndrainNodeRequest) String() string {
 func (*UndrainNodeRequest) ProtoMessage() {}
 
 func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18270,7 +18344,7 @@ func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*UndrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
 }
 
 func (x *UndrainNodeRequest) GetNode() string {
@@ -18289,7 +18363,7 @@ type UndrainNodeReply struct {
 
 func (x *UndrainNodeReply) Reset() {
 	*x = UndrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18301,7 +18375,7 @@ func (x *UndrainNodeReply) String() string {
 func (*UndrainNodeReply) ProtoMessage() {}
 
 func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18314,7 +18388,7 @@ func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeReply.ProtoReflect.Descriptor instead.
 func (*UndrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
 }
 
 // Lists node operations.
@@ -18330,7 +18404,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18342,7 +18416,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18355,7 +18429,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
 }
 
 func (x *ListOperationsRequest) GetBefore() uint64 {
@@ -18383,7 +18457,7 @@ type ListOperationsReply struct {
 
 func (x *ListOperationsReply) Reset() {
 	*x = ListOperationsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18395,7 +18469,7 @@ func (x *ListOperationsReply) String() string {
 func (*ListOperationsReply) ProtoMessage() {}
 
 func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18408,7 +18482,7 @@ func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsReply.ProtoReflect.Descriptor instead.
 func (*ListOperationsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
 }
 
 func (x *ListOperationsReply) GetOperations() []*Operation {
@@ -18429,7 +18503,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18441,7 +18515,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18454,7 +18528,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
 }
 
 func (x *GetOperationRequest) GetOperation() uint64 {
@@ -18475,7 +18549,7 @@ type GetOperationReply struct {
 
 func (x *GetOperationReply) Reset() {
 	*x = GetOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18487,7 +18561,7 @@ func (x *GetOperationReply) String() string {
 func (*GetOperationReply) ProtoMessage() {}
 
 func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18500,7 +18574,7 @@ func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationReply.ProtoReflect.Descriptor instead.
 func (*GetOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
 }
 
 func (x *GetOperationReply) GetOperation() *Operation {
@@ -18523,7 +18597,7 @@ type CancelOperationRequest struct {
 
 func (x *CancelOperationRequest) Reset() {
 	*x = CancelOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18535,7 +18609,7 @@ func (x *CancelOperationRequest) String() string {
 func (*CancelOperationRequest) ProtoMessage() {}
 
 func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18548,7 +18622,7 @@ func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
 }
 
 func (x *CancelOperationRequest) GetOperation() uint64 {
@@ -18578,7 +18652,7 @@ type CancelOperationReply struct {
 
 func (x *CancelOperationReply) Reset() {
 	*x = CancelOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18590,7 +18664,7 @@ func (x *CancelOperationReply) String() string {
 func (*CancelOperationReply) ProtoMessage() {}
 
 func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18603,7 +18677,7 @@ func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationReply.ProtoReflect.Descriptor instead.
 func (*CancelOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
 }
 
 func (x *CancelOperationReply) GetSteps() []*PlanStep {
@@ -18630,7 +18704,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18642,7 +18716,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18655,7 +18729,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
 }
 
 // The cluster's CA.
@@ -18669,7 +18743,7 @@ type GetAuthorityReply struct {
 
 func (x *GetAuthorityReply) Reset() {
 	*x = GetAuthorityReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18681,7 +18755,7 @@ func (x *GetAuthorityReply) String() string {
 func (*GetAuthorityReply) ProtoMessage() {}
 
 func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18694,7 +18768,7 @@ func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityReply.ProtoReflect.Descriptor instead.
 func (*GetAuthorityReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
 }
 
 func (x *GetAuthorityReply) GetAuthority() string {
@@ -18733,7 +18807,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18745,7 +18819,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18758,7 +18832,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -18851,7 +18925,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18863,7 +18937,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18876,7 +18950,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
 }
 
 func (x *JoinReply) GetCertificate() string {
@@ -18955,7 +19029,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18967,7 +19041,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18980,7 +19054,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
 }
 
 func (x *Setting) GetName() string {
@@ -19013,7 +19087,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19025,7 +19099,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19038,7 +19112,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
 }
 
 func (x *Grant) GetPermission() string {
@@ -19077,7 +19151,7 @@ type UserKey struct {
 
 func (x *UserKey) Reset() {
 	*x = UserKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19089,7 +19163,7 @@ func (x *UserKey) String() string {
 func (*UserKey) ProtoMessage() {}
 
 func (x *UserKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19102,7 +19176,7 @@ func (x *UserKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserKey.ProtoReflect.Descriptor instead.
 func (*UserKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
 }
 
 func (x *UserKey) GetKeyId() string {
@@ -19147,7 +19221,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19159,7 +19233,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19172,7 +19246,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
 }
 
 func (x *User) GetName() string {
@@ -19228,7 +19302,7 @@ type UserReply struct {
 
 func (x *UserReply) Reset() {
 	*x = UserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19240,7 +19314,7 @@ func (x *UserReply) String() string {
 func (*UserReply) ProtoMessage() {}
 
 func (x *UserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19253,7 +19327,7 @@ func (x *UserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserReply.ProtoReflect.Descriptor instead.
 func (*UserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
 }
 
 func (x *UserReply) GetUser() *User {
@@ -19284,7 +19358,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19296,7 +19370,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19309,7 +19383,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -19368,7 +19442,7 @@ type AddUserKeyRequest struct {
 
 func (x *AddUserKeyRequest) Reset() {
 	*x = AddUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19380,7 +19454,7 @@ func (x *AddUserKeyRequest) String() string {
 func (*AddUserKeyRequest) ProtoMessage() {}
 
 func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19393,7 +19467,7 @@ func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*AddUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
 }
 
 func (x *AddUserKeyRequest) GetName() string {
@@ -19444,7 +19518,7 @@ type DeleteUserKeyRequest struct {
 
 func (x *DeleteUserKeyRequest) Reset() {
 	*x = DeleteUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19456,7 +19530,7 @@ func (x *DeleteUserKeyRequest) String() string {
 func (*DeleteUserKeyRequest) ProtoMessage() {}
 
 func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19469,7 +19543,7 @@ func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
 }
 
 func (x *DeleteUserKeyRequest) GetName() string {
@@ -19497,7 +19571,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19509,7 +19583,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19522,7 +19596,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -19541,7 +19615,7 @@ type DeleteUserReply struct {
 
 func (x *DeleteUserReply) Reset() {
 	*x = DeleteUserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19553,7 +19627,7 @@ func (x *DeleteUserReply) String() string {
 func (*DeleteUserReply) ProtoMessage() {}
 
 func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19566,7 +19640,7 @@ func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserReply.ProtoReflect.Descriptor instead.
 func (*DeleteUserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
 }
 
 // Rejects every call of a principal, and stops its streams, webhooks and mirrors. A repeat succeeds.
@@ -19580,7 +19654,7 @@ type SuspendUserRequest struct {
 
 func (x *SuspendUserRequest) Reset() {
 	*x = SuspendUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19592,7 +19666,7 @@ func (x *SuspendUserRequest) String() string {
 func (*SuspendUserRequest) ProtoMessage() {}
 
 func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19605,7 +19679,7 @@ func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendUserRequest.ProtoReflect.Descriptor instead.
 func (*SuspendUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
 }
 
 func (x *SuspendUserRequest) GetName() string {
@@ -19626,7 +19700,7 @@ type ResumeUserRequest struct {
 
 func (x *ResumeUserRequest) Reset() {
 	*x = ResumeUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19638,7 +19712,7 @@ func (x *ResumeUserRequest) String() string {
 func (*ResumeUserRequest) ProtoMessage() {}
 
 func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19651,7 +19725,7 @@ func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeUserRequest.ProtoReflect.Descriptor instead.
 func (*ResumeUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
 }
 
 func (x *ResumeUserRequest) GetName() string {
@@ -19674,7 +19748,7 @@ type UpdateDefaultQuotasRequest struct {
 
 func (x *UpdateDefaultQuotasRequest) Reset() {
 	*x = UpdateDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19686,7 +19760,7 @@ func (x *UpdateDefaultQuotasRequest) String() string {
 func (*UpdateDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19699,7 +19773,7 @@ func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
 }
 
 func (x *UpdateDefaultQuotasRequest) GetKind() string {
@@ -19727,7 +19801,7 @@ type GetDefaultQuotasRequest struct {
 
 func (x *GetDefaultQuotasRequest) Reset() {
 	*x = GetDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19739,7 +19813,7 @@ func (x *GetDefaultQuotasRequest) String() string {
 func (*GetDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19752,7 +19826,7 @@ func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
 }
 
 func (x *GetDefaultQuotasRequest) GetKind() string {
@@ -19773,7 +19847,7 @@ type DefaultQuotasReply struct {
 
 func (x *DefaultQuotasReply) Reset() {
 	*x = DefaultQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19785,7 +19859,7 @@ func (x *DefaultQuotasReply) String() string {
 func (*DefaultQuotasReply) ProtoMessage() {}
 
 func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19798,7 +19872,7 @@ func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DefaultQuotasReply.ProtoReflect.Descriptor instead.
 func (*DefaultQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
 }
 
 func (x *DefaultQuotasReply) GetQuotas() *Quotas {
@@ -19819,7 +19893,7 @@ type GetUserRequest struct {
 
 func (x *GetUserRequest) Reset() {
 	*x = GetUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19831,7 +19905,7 @@ func (x *GetUserRequest) String() string {
 func (*GetUserRequest) ProtoMessage() {}
 
 func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19844,7 +19918,7 @@ func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserRequest.ProtoReflect.Descriptor instead.
 func (*GetUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
 }
 
 func (x *GetUserRequest) GetName() string {
@@ -19867,7 +19941,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19879,7 +19953,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19892,7 +19966,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{254}
 }
 
 func (x *ListUsersRequest) GetAfter() string {
@@ -19920,7 +19994,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19932,7 +20006,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19945,7 +20019,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{254}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{255}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -19968,7 +20042,7 @@ type AddGrantsRequest struct {
 
 func (x *AddGrantsRequest) Reset() {
 	*x = AddGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19980,7 +20054,7 @@ func (x *AddGrantsRequest) String() string {
 func (*AddGrantsRequest) ProtoMessage() {}
 
 func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19993,7 +20067,7 @@ func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddGrantsRequest.ProtoReflect.Descriptor instead.
 func (*AddGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{255}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{256}
 }
 
 func (x *AddGrantsRequest) GetName() string {
@@ -20023,7 +20097,7 @@ type RemoveGrantsRequest struct {
 
 func (x *RemoveGrantsRequest) Reset() {
 	*x = RemoveGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20035,7 +20109,7 @@ func (x *RemoveGrantsRequest) String() string {
 func (*RemoveGrantsRequest) ProtoMessage() {}
 
 func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20048,7 +20122,7 @@ func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveGrantsRequest.ProtoReflect.Descriptor instead.
 func (*RemoveGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{256}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{257}
 }
 
 func (x *RemoveGrantsRequest) GetName() string {
@@ -20082,7 +20156,7 @@ type SetAuthModeRequest struct {
 
 func (x *SetAuthModeRequest) Reset() {
 	*x = SetAuthModeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20094,7 +20168,7 @@ func (x *SetAuthModeRequest) String() string {
 func (*SetAuthModeRequest) ProtoMessage() {}
 
 func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20107,7 +20181,7 @@ func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeRequest.ProtoReflect.Descriptor instead.
 func (*SetAuthModeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{257}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{258}
 }
 
 func (x *SetAuthModeRequest) GetMode() AuthMode {
@@ -20147,7 +20221,7 @@ type SetAuthModeReply struct {
 
 func (x *SetAuthModeReply) Reset() {
 	*x = SetAuthModeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[259]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20159,7 +20233,7 @@ func (x *SetAuthModeReply) String() string {
 func (*SetAuthModeReply) ProtoMessage() {}
 
 func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[259]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20172,7 +20246,7 @@ func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeReply.ProtoReflect.Descriptor instead.
 func (*SetAuthModeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{258}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{259}
 }
 
 // Returns the authorization mode, and the caller's identity and grants.
@@ -20184,7 +20258,7 @@ type GetAuthStatusRequest struct {
 
 func (x *GetAuthStatusRequest) Reset() {
 	*x = GetAuthStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[259]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[260]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20196,7 +20270,7 @@ func (x *GetAuthStatusRequest) String() string {
 func (*GetAuthStatusRequest) ProtoMessage() {}
 
 func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[259]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[260]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20209,7 +20283,7 @@ func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{259}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{260}
 }
 
 // The mode and the caller.
@@ -20231,7 +20305,7 @@ type GetAuthStatusReply struct {
 
 func (x *GetAuthStatusReply) Reset() {
 	*x = GetAuthStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[260]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[261]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20243,7 +20317,7 @@ func (x *GetAuthStatusReply) String() string {
 func (*GetAuthStatusReply) ProtoMessage() {}
 
 func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[260]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[261]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20256,7 +20330,7 @@ func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusReply.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{260}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{261}
 }
 
 func (x *GetAuthStatusReply) GetMode() AuthMode {
@@ -20312,7 +20386,7 @@ type GetPermissionRequest struct {
 
 func (x *GetPermissionRequest) Reset() {
 	*x = GetPermissionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[261]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[262]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20324,7 +20398,7 @@ func (x *GetPermissionRequest) String() string {
 func (*GetPermissionRequest) ProtoMessage() {}
 
 func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[261]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[262]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20337,7 +20411,7 @@ func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{261}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{262}
 }
 
 func (x *GetPermissionRequest) GetPermission() string {
@@ -20381,7 +20455,7 @@ type GetPermissionReply struct {
 
 func (x *GetPermissionReply) Reset() {
 	*x = GetPermissionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[262]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[263]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20393,7 +20467,7 @@ func (x *GetPermissionReply) String() string {
 func (*GetPermissionReply) ProtoMessage() {}
 
 func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[262]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[263]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20406,7 +20480,7 @@ func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionReply.ProtoReflect.Descriptor instead.
 func (*GetPermissionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{262}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{263}
 }
 
 func (x *GetPermissionReply) GetGranted() bool {
@@ -20794,7 +20868,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\runtil_time_ms\x18\x05 \x01(\x03R\vuntilTimeMs\x12!\n" +
 	"\fpending_only\x18\x06 \x01(\bR\vpendingOnly\x12\x17\n" +
 	"\aid_only\x18\a \x01(\bR\x06idOnly\x12\x14\n" +
-	"\x05after\x18\b \x01(\fR\x05after\"\xa6\x02\n" +
+	"\x05after\x18\b \x01(\fR\x05after\"\xe5\x02\n" +
 	"\x11TraceQueueRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12\x10\n" +
@@ -20806,7 +20880,12 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05after\x18\b \x01(\fR\x05after\x12\x14\n" +
 	"\x05group\x18\t \x01(\tR\x05group\x12#\n" +
 	"\rskip_finished\x18\n" +
-	" \x01(\bR\fskipFinished\"\xde\x01\n" +
+	" \x01(\bR\fskipFinished\x12=\n" +
+	"\x0efurther_queues\x18\v \x03(\v2\x16.tallymq.v1.TopicQueueR\rfurtherQueues\"8\n" +
+	"\n" +
+	"TopicQueue\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
+	"\x05queue\x18\x02 \x01(\rR\x05queue\"\x9f\x02\n" +
 	"\n" +
 	"TraceReply\x125\n" +
 	"\bmessages\x18\x01 \x03(\v2\x19.tallymq.v1.TracedMessageR\bmessages\x12\x12\n" +
@@ -20816,7 +20895,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"has_hidden\x18\x04 \x01(\bR\thasHidden\x12\x1d\n" +
 	"\n" +
 	"is_trimmed\x18\x05 \x01(\bR\tisTrimmed\x12\"\n" +
-	"\rpurge_time_ms\x18\x06 \x01(\x03R\vpurgeTimeMs\"\xc0\x03\n" +
+	"\rpurge_time_ms\x18\x06 \x01(\x03R\vpurgeTimeMs\x12?\n" +
+	"\x0ffurther_replies\x18\a \x03(\v2\x16.tallymq.v1.TraceReplyR\x0efurtherReplies\"\xc0\x03\n" +
 	"\rTracedMessage\x12\x1d\n" +
 	"\n" +
 	"message_id\x18\x01 \x01(\fR\tmessageId\x12.\n" +
@@ -22186,7 +22266,7 @@ func file_tallymq_proto_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
-var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 263)
+var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 264)
 var file_tallymq_proto_admin_proto_goTypes = []any{
 	(TopicClass)(0),                       // 0: tallymq.v1.TopicClass
 	(TopicOrder)(0),                       // 1: tallymq.v1.TopicOrder
@@ -22260,219 +22340,220 @@ var file_tallymq_proto_admin_proto_goTypes = []any{
 	(*ScanGroupReply)(nil),                // 69: tallymq.v1.ScanGroupReply
 	(*TraceTransactionsRequest)(nil),      // 70: tallymq.v1.TraceTransactionsRequest
 	(*TraceQueueRequest)(nil),             // 71: tallymq.v1.TraceQueueRequest
-	(*TraceReply)(nil),                    // 72: tallymq.v1.TraceReply
-	(*TracedMessage)(nil),                 // 73: tallymq.v1.TracedMessage
-	(*TracedDelivery)(nil),                // 74: tallymq.v1.TracedDelivery
-	(*ScannedMessage)(nil),                // 75: tallymq.v1.ScannedMessage
-	(*RedeliverMessagesRequest)(nil),      // 76: tallymq.v1.RedeliverMessagesRequest
-	(*RedeliverMessagesReply)(nil),        // 77: tallymq.v1.RedeliverMessagesReply
-	(*DiscardDeadLettersRequest)(nil),     // 78: tallymq.v1.DiscardDeadLettersRequest
-	(*HandledDeadLetters)(nil),            // 79: tallymq.v1.HandledDeadLetters
-	(*DeadLetter)(nil),                    // 80: tallymq.v1.DeadLetter
-	(*BrowseRequest)(nil),                 // 81: tallymq.v1.BrowseRequest
-	(*BrowseReply)(nil),                   // 82: tallymq.v1.BrowseReply
-	(*FindMessagesRequest)(nil),           // 83: tallymq.v1.FindMessagesRequest
-	(*FindMessagesReply)(nil),             // 84: tallymq.v1.FindMessagesReply
-	(*GetMessageRequest)(nil),             // 85: tallymq.v1.GetMessageRequest
-	(*GetMessageReply)(nil),               // 86: tallymq.v1.GetMessageReply
-	(*ListMqttSessionsRequest)(nil),       // 87: tallymq.v1.ListMqttSessionsRequest
-	(*ListMqttSessionsReply)(nil),         // 88: tallymq.v1.ListMqttSessionsReply
-	(*MqttSession)(nil),                   // 89: tallymq.v1.MqttSession
-	(*DeleteMqttSessionRequest)(nil),      // 90: tallymq.v1.DeleteMqttSessionRequest
-	(*DeleteMqttSessionReply)(nil),        // 91: tallymq.v1.DeleteMqttSessionReply
-	(*ListRetainedMessagesRequest)(nil),   // 92: tallymq.v1.ListRetainedMessagesRequest
-	(*ListRetainedMessagesReply)(nil),     // 93: tallymq.v1.ListRetainedMessagesReply
-	(*RetainedMessage)(nil),               // 94: tallymq.v1.RetainedMessage
-	(*DeleteRetainedMessageRequest)(nil),  // 95: tallymq.v1.DeleteRetainedMessageRequest
-	(*DeleteRetainedMessageReply)(nil),    // 96: tallymq.v1.DeleteRetainedMessageReply
-	(*ListUnfinishedMessagesRequest)(nil), // 97: tallymq.v1.ListUnfinishedMessagesRequest
-	(*ListUnfinishedMessagesReply)(nil),   // 98: tallymq.v1.ListUnfinishedMessagesReply
-	(*UnfinishedMessage)(nil),             // 99: tallymq.v1.UnfinishedMessage
-	(*RetryMessagesRequest)(nil),          // 100: tallymq.v1.RetryMessagesRequest
-	(*RetryMessagesReply)(nil),            // 101: tallymq.v1.RetryMessagesReply
-	(*ListDelayedMessagesRequest)(nil),    // 102: tallymq.v1.ListDelayedMessagesRequest
-	(*ListDelayedMessagesReply)(nil),      // 103: tallymq.v1.ListDelayedMessagesReply
-	(*DelayedMessage)(nil),                // 104: tallymq.v1.DelayedMessage
-	(*ListConnectionsRequest)(nil),        // 105: tallymq.v1.ListConnectionsRequest
-	(*ListConnectionsReply)(nil),          // 106: tallymq.v1.ListConnectionsReply
-	(*Connection)(nil),                    // 107: tallymq.v1.Connection
-	(*CloseConnectionsRequest)(nil),       // 108: tallymq.v1.CloseConnectionsRequest
-	(*CloseConnectionsReply)(nil),         // 109: tallymq.v1.CloseConnectionsReply
-	(*TopicSpace)(nil),                    // 110: tallymq.v1.TopicSpace
-	(*EraseDeletedRequest)(nil),           // 111: tallymq.v1.EraseDeletedRequest
-	(*EraseDeletedReply)(nil),             // 112: tallymq.v1.EraseDeletedReply
-	(*NodeErasure)(nil),                   // 113: tallymq.v1.NodeErasure
-	(*ListAuditRecordsRequest)(nil),       // 114: tallymq.v1.ListAuditRecordsRequest
-	(*ListAuditRecordsReply)(nil),         // 115: tallymq.v1.ListAuditRecordsReply
-	(*AuditRecord)(nil),                   // 116: tallymq.v1.AuditRecord
-	(*CancelMessageRequest)(nil),          // 117: tallymq.v1.CancelMessageRequest
-	(*CancelMessageReply)(nil),            // 118: tallymq.v1.CancelMessageReply
-	(*Transaction)(nil),                   // 119: tallymq.v1.Transaction
-	(*TransactionEvent)(nil),              // 120: tallymq.v1.TransactionEvent
-	(*ListTransactionsRequest)(nil),       // 121: tallymq.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),         // 122: tallymq.v1.ListTransactionsReply
-	(*GetTransactionRequest)(nil),         // 123: tallymq.v1.GetTransactionRequest
-	(*GetTransactionReply)(nil),           // 124: tallymq.v1.GetTransactionReply
-	(*CheckTransactionRequest)(nil),       // 125: tallymq.v1.CheckTransactionRequest
-	(*CheckTransactionReply)(nil),         // 126: tallymq.v1.CheckTransactionReply
-	(*DecideTransactionRequest)(nil),      // 127: tallymq.v1.DecideTransactionRequest
-	(*DecideTransactionReply)(nil),        // 128: tallymq.v1.DecideTransactionReply
-	(*Mirror)(nil),                        // 129: tallymq.v1.Mirror
-	(*MirroredTopic)(nil),                 // 130: tallymq.v1.MirroredTopic
-	(*CreateMirrorRequest)(nil),           // 131: tallymq.v1.CreateMirrorRequest
-	(*GetMirrorRequest)(nil),              // 132: tallymq.v1.GetMirrorRequest
-	(*MirrorReply)(nil),                   // 133: tallymq.v1.MirrorReply
-	(*ListMirrorsRequest)(nil),            // 134: tallymq.v1.ListMirrorsRequest
-	(*ListMirrorsReply)(nil),              // 135: tallymq.v1.ListMirrorsReply
-	(*DeleteMirrorRequest)(nil),           // 136: tallymq.v1.DeleteMirrorRequest
-	(*DeleteMirrorReply)(nil),             // 137: tallymq.v1.DeleteMirrorReply
-	(*GetMirrorSourceRequest)(nil),        // 138: tallymq.v1.GetMirrorSourceRequest
-	(*MirrorSource)(nil),                  // 139: tallymq.v1.MirrorSource
-	(*MirrorCheckpoint)(nil),              // 140: tallymq.v1.MirrorCheckpoint
-	(*BrowseForMirrorRequest)(nil),        // 141: tallymq.v1.BrowseForMirrorRequest
-	(*MirrorOrigin)(nil),                  // 142: tallymq.v1.MirrorOrigin
-	(*MirrorCopy)(nil),                    // 143: tallymq.v1.MirrorCopy
-	(*MirrorBatch)(nil),                   // 144: tallymq.v1.MirrorBatch
-	(*MirrorFinished)(nil),                // 145: tallymq.v1.MirrorFinished
-	(*MirrorPage)(nil),                    // 146: tallymq.v1.MirrorPage
-	(*MirrorFilter)(nil),                  // 147: tallymq.v1.MirrorFilter
-	(*Webhook)(nil),                       // 148: tallymq.v1.Webhook
-	(*CreateWebhookRequest)(nil),          // 149: tallymq.v1.CreateWebhookRequest
-	(*UpdateWebhookRequest)(nil),          // 150: tallymq.v1.UpdateWebhookRequest
-	(*GetWebhookRequest)(nil),             // 151: tallymq.v1.GetWebhookRequest
-	(*WebhookReply)(nil),                  // 152: tallymq.v1.WebhookReply
-	(*DeleteWebhookRequest)(nil),          // 153: tallymq.v1.DeleteWebhookRequest
-	(*DeleteWebhookReply)(nil),            // 154: tallymq.v1.DeleteWebhookReply
-	(*ListWebhooksRequest)(nil),           // 155: tallymq.v1.ListWebhooksRequest
-	(*ListWebhooksReply)(nil),             // 156: tallymq.v1.ListWebhooksReply
-	(*Quotas)(nil),                        // 157: tallymq.v1.Quotas
-	(*Account)(nil),                       // 158: tallymq.v1.Account
-	(*CreateTenantRequest)(nil),           // 159: tallymq.v1.CreateTenantRequest
-	(*CreateTenantReply)(nil),             // 160: tallymq.v1.CreateTenantReply
-	(*UpdateTenantRequest)(nil),           // 161: tallymq.v1.UpdateTenantRequest
-	(*UpdateTenantReply)(nil),             // 162: tallymq.v1.UpdateTenantReply
-	(*DeleteTenantRequest)(nil),           // 163: tallymq.v1.DeleteTenantRequest
-	(*DeleteTenantReply)(nil),             // 164: tallymq.v1.DeleteTenantReply
-	(*ListTenantsRequest)(nil),            // 165: tallymq.v1.ListTenantsRequest
-	(*ListTenantsReply)(nil),              // 166: tallymq.v1.ListTenantsReply
-	(*GetTenantRequest)(nil),              // 167: tallymq.v1.GetTenantRequest
-	(*GetTenantReply)(nil),                // 168: tallymq.v1.GetTenantReply
-	(*UpdateUserQuotasRequest)(nil),       // 169: tallymq.v1.UpdateUserQuotasRequest
-	(*UpdateUserQuotasReply)(nil),         // 170: tallymq.v1.UpdateUserQuotasReply
-	(*GetUserQuotasRequest)(nil),          // 171: tallymq.v1.GetUserQuotasRequest
-	(*GetUserQuotasReply)(nil),            // 172: tallymq.v1.GetUserQuotasReply
-	(*GetClusterStatusRequest)(nil),       // 173: tallymq.v1.GetClusterStatusRequest
-	(*GetClusterStatusReply)(nil),         // 174: tallymq.v1.GetClusterStatusReply
-	(*NodeStatus)(nil),                    // 175: tallymq.v1.NodeStatus
-	(*ShardStatus)(nil),                   // 176: tallymq.v1.ShardStatus
-	(*ListNodesRequest)(nil),              // 177: tallymq.v1.ListNodesRequest
-	(*ListNodesReply)(nil),                // 178: tallymq.v1.ListNodesReply
-	(*GetNodeRequest)(nil),                // 179: tallymq.v1.GetNodeRequest
-	(*GetNodeReply)(nil),                  // 180: tallymq.v1.GetNodeReply
-	(*NodeReport)(nil),                    // 181: tallymq.v1.NodeReport
-	(*DatabaseConflict)(nil),              // 182: tallymq.v1.DatabaseConflict
-	(*UnreadTopic)(nil),                   // 183: tallymq.v1.UnreadTopic
-	(*ExpiringCredential)(nil),            // 184: tallymq.v1.ExpiringCredential
-	(*UpgradeStatus)(nil),                 // 185: tallymq.v1.UpgradeStatus
-	(*NodeLoad)(nil),                      // 186: tallymq.v1.NodeLoad
-	(*BusyTopic)(nil),                     // 187: tallymq.v1.BusyTopic
-	(*NodeSetup)(nil),                     // 188: tallymq.v1.NodeSetup
-	(*NodeZone)(nil),                      // 189: tallymq.v1.NodeZone
-	(*DiskStatus)(nil),                    // 190: tallymq.v1.DiskStatus
-	(*StalledReplica)(nil),                // 191: tallymq.v1.StalledReplica
-	(*BlockedKey)(nil),                    // 192: tallymq.v1.BlockedKey
-	(*StalledConsumers)(nil),              // 193: tallymq.v1.StalledConsumers
-	(*StalledGroup)(nil),                  // 194: tallymq.v1.StalledGroup
-	(*UnprotectedGroup)(nil),              // 195: tallymq.v1.UnprotectedGroup
-	(*GetHistoryRequest)(nil),             // 196: tallymq.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),               // 197: tallymq.v1.GetHistoryReply
-	(*HistorySample)(nil),                 // 198: tallymq.v1.HistorySample
-	(*GetFlowsRequest)(nil),               // 199: tallymq.v1.GetFlowsRequest
-	(*GetFlowsReply)(nil),                 // 200: tallymq.v1.GetFlowsReply
-	(*ProducerFlow)(nil),                  // 201: tallymq.v1.ProducerFlow
-	(*ConsumerFlow)(nil),                  // 202: tallymq.v1.ConsumerFlow
-	(*GatewayStatus)(nil),                 // 203: tallymq.v1.GatewayStatus
-	(*GroupLag)(nil),                      // 204: tallymq.v1.GroupLag
-	(*DeadLetterCounts)(nil),              // 205: tallymq.v1.DeadLetterCounts
-	(*DeadLetterCount)(nil),               // 206: tallymq.v1.DeadLetterCount
-	(*CertificateStatus)(nil),             // 207: tallymq.v1.CertificateStatus
-	(*ListShardsRequest)(nil),             // 208: tallymq.v1.ListShardsRequest
-	(*ListShardsReply)(nil),               // 209: tallymq.v1.ListShardsReply
-	(*BeginBackupRequest)(nil),            // 210: tallymq.v1.BeginBackupRequest
-	(*BeginBackupReply)(nil),              // 211: tallymq.v1.BeginBackupReply
-	(*BackupShard)(nil),                   // 212: tallymq.v1.BackupShard
-	(*ConfirmBackupRequest)(nil),          // 213: tallymq.v1.ConfirmBackupRequest
-	(*ConfirmBackupReply)(nil),            // 214: tallymq.v1.ConfirmBackupReply
-	(*GetBackupPageRequest)(nil),          // 215: tallymq.v1.GetBackupPageRequest
-	(*GetBackupPageReply)(nil),            // 216: tallymq.v1.GetBackupPageReply
-	(*EndBackupRequest)(nil),              // 217: tallymq.v1.EndBackupRequest
-	(*EndBackupReply)(nil),                // 218: tallymq.v1.EndBackupReply
-	(*GetShardRequest)(nil),               // 219: tallymq.v1.GetShardRequest
-	(*GetShardReply)(nil),                 // 220: tallymq.v1.GetShardReply
-	(*ShardReport)(nil),                   // 221: tallymq.v1.ShardReport
-	(*PeerCopy)(nil),                      // 222: tallymq.v1.PeerCopy
-	(*Operation)(nil),                     // 223: tallymq.v1.Operation
-	(*PlanStep)(nil),                      // 224: tallymq.v1.PlanStep
-	(*AddNodeRequest)(nil),                // 225: tallymq.v1.AddNodeRequest
-	(*AddNodeReply)(nil),                  // 226: tallymq.v1.AddNodeReply
-	(*RemoveNodeRequest)(nil),             // 227: tallymq.v1.RemoveNodeRequest
-	(*RemoveNodeReply)(nil),               // 228: tallymq.v1.RemoveNodeReply
-	(*ReplaceNodeRequest)(nil),            // 229: tallymq.v1.ReplaceNodeRequest
-	(*ReplaceNodeReply)(nil),              // 230: tallymq.v1.ReplaceNodeReply
-	(*TransferShardRequest)(nil),          // 231: tallymq.v1.TransferShardRequest
-	(*TransferShardReply)(nil),            // 232: tallymq.v1.TransferShardReply
-	(*SyncShardTimeRequest)(nil),          // 233: tallymq.v1.SyncShardTimeRequest
-	(*SyncShardTimeReply)(nil),            // 234: tallymq.v1.SyncShardTimeReply
-	(*ResizeClusterRequest)(nil),          // 235: tallymq.v1.ResizeClusterRequest
-	(*ResizeClusterReply)(nil),            // 236: tallymq.v1.ResizeClusterReply
-	(*SetZonesRequest)(nil),               // 237: tallymq.v1.SetZonesRequest
-	(*SetZonesReply)(nil),                 // 238: tallymq.v1.SetZonesReply
-	(*FinishUpgradeRequest)(nil),          // 239: tallymq.v1.FinishUpgradeRequest
-	(*FinishUpgradeReply)(nil),            // 240: tallymq.v1.FinishUpgradeReply
-	(*DrainNodeRequest)(nil),              // 241: tallymq.v1.DrainNodeRequest
-	(*DrainNodeReply)(nil),                // 242: tallymq.v1.DrainNodeReply
-	(*UndrainNodeRequest)(nil),            // 243: tallymq.v1.UndrainNodeRequest
-	(*UndrainNodeReply)(nil),              // 244: tallymq.v1.UndrainNodeReply
-	(*ListOperationsRequest)(nil),         // 245: tallymq.v1.ListOperationsRequest
-	(*ListOperationsReply)(nil),           // 246: tallymq.v1.ListOperationsReply
-	(*GetOperationRequest)(nil),           // 247: tallymq.v1.GetOperationRequest
-	(*GetOperationReply)(nil),             // 248: tallymq.v1.GetOperationReply
-	(*CancelOperationRequest)(nil),        // 249: tallymq.v1.CancelOperationRequest
-	(*CancelOperationReply)(nil),          // 250: tallymq.v1.CancelOperationReply
-	(*GetAuthorityRequest)(nil),           // 251: tallymq.v1.GetAuthorityRequest
-	(*GetAuthorityReply)(nil),             // 252: tallymq.v1.GetAuthorityReply
-	(*JoinRequest)(nil),                   // 253: tallymq.v1.JoinRequest
-	(*JoinReply)(nil),                     // 254: tallymq.v1.JoinReply
-	(*Setting)(nil),                       // 255: tallymq.v1.Setting
-	(*Grant)(nil),                         // 256: tallymq.v1.Grant
-	(*UserKey)(nil),                       // 257: tallymq.v1.UserKey
-	(*User)(nil),                          // 258: tallymq.v1.User
-	(*UserReply)(nil),                     // 259: tallymq.v1.UserReply
-	(*CreateUserRequest)(nil),             // 260: tallymq.v1.CreateUserRequest
-	(*AddUserKeyRequest)(nil),             // 261: tallymq.v1.AddUserKeyRequest
-	(*DeleteUserKeyRequest)(nil),          // 262: tallymq.v1.DeleteUserKeyRequest
-	(*DeleteUserRequest)(nil),             // 263: tallymq.v1.DeleteUserRequest
-	(*DeleteUserReply)(nil),               // 264: tallymq.v1.DeleteUserReply
-	(*SuspendUserRequest)(nil),            // 265: tallymq.v1.SuspendUserRequest
-	(*ResumeUserRequest)(nil),             // 266: tallymq.v1.ResumeUserRequest
-	(*UpdateDefaultQuotasRequest)(nil),    // 267: tallymq.v1.UpdateDefaultQuotasRequest
-	(*GetDefaultQuotasRequest)(nil),       // 268: tallymq.v1.GetDefaultQuotasRequest
-	(*DefaultQuotasReply)(nil),            // 269: tallymq.v1.DefaultQuotasReply
-	(*GetUserRequest)(nil),                // 270: tallymq.v1.GetUserRequest
-	(*ListUsersRequest)(nil),              // 271: tallymq.v1.ListUsersRequest
-	(*ListUsersReply)(nil),                // 272: tallymq.v1.ListUsersReply
-	(*AddGrantsRequest)(nil),              // 273: tallymq.v1.AddGrantsRequest
-	(*RemoveGrantsRequest)(nil),           // 274: tallymq.v1.RemoveGrantsRequest
-	(*SetAuthModeRequest)(nil),            // 275: tallymq.v1.SetAuthModeRequest
-	(*SetAuthModeReply)(nil),              // 276: tallymq.v1.SetAuthModeReply
-	(*GetAuthStatusRequest)(nil),          // 277: tallymq.v1.GetAuthStatusRequest
-	(*GetAuthStatusReply)(nil),            // 278: tallymq.v1.GetAuthStatusReply
-	(*GetPermissionRequest)(nil),          // 279: tallymq.v1.GetPermissionRequest
-	(*GetPermissionReply)(nil),            // 280: tallymq.v1.GetPermissionReply
-	(*HandlerConflict)(nil),               // 281: tallymq.v1.HandlerConflict
-	(*Record)(nil),                        // 282: tallymq.v1.Record
-	(*Delivery)(nil),                      // 283: tallymq.v1.Delivery
-	(*Handle)(nil),                        // 284: tallymq.v1.Handle
+	(*TopicQueue)(nil),                    // 72: tallymq.v1.TopicQueue
+	(*TraceReply)(nil),                    // 73: tallymq.v1.TraceReply
+	(*TracedMessage)(nil),                 // 74: tallymq.v1.TracedMessage
+	(*TracedDelivery)(nil),                // 75: tallymq.v1.TracedDelivery
+	(*ScannedMessage)(nil),                // 76: tallymq.v1.ScannedMessage
+	(*RedeliverMessagesRequest)(nil),      // 77: tallymq.v1.RedeliverMessagesRequest
+	(*RedeliverMessagesReply)(nil),        // 78: tallymq.v1.RedeliverMessagesReply
+	(*DiscardDeadLettersRequest)(nil),     // 79: tallymq.v1.DiscardDeadLettersRequest
+	(*HandledDeadLetters)(nil),            // 80: tallymq.v1.HandledDeadLetters
+	(*DeadLetter)(nil),                    // 81: tallymq.v1.DeadLetter
+	(*BrowseRequest)(nil),                 // 82: tallymq.v1.BrowseRequest
+	(*BrowseReply)(nil),                   // 83: tallymq.v1.BrowseReply
+	(*FindMessagesRequest)(nil),           // 84: tallymq.v1.FindMessagesRequest
+	(*FindMessagesReply)(nil),             // 85: tallymq.v1.FindMessagesReply
+	(*GetMessageRequest)(nil),             // 86: tallymq.v1.GetMessageRequest
+	(*GetMessageReply)(nil),               // 87: tallymq.v1.GetMessageReply
+	(*ListMqttSessionsRequest)(nil),       // 88: tallymq.v1.ListMqttSessionsRequest
+	(*ListMqttSessionsReply)(nil),         // 89: tallymq.v1.ListMqttSessionsReply
+	(*MqttSession)(nil),                   // 90: tallymq.v1.MqttSession
+	(*DeleteMqttSessionRequest)(nil),      // 91: tallymq.v1.DeleteMqttSessionRequest
+	(*DeleteMqttSessionReply)(nil),        // 92: tallymq.v1.DeleteMqttSessionReply
+	(*ListRetainedMessagesRequest)(nil),   // 93: tallymq.v1.ListRetainedMessagesRequest
+	(*ListRetainedMessagesReply)(nil),     // 94: tallymq.v1.ListRetainedMessagesReply
+	(*RetainedMessage)(nil),               // 95: tallymq.v1.RetainedMessage
+	(*DeleteRetainedMessageRequest)(nil),  // 96: tallymq.v1.DeleteRetainedMessageRequest
+	(*DeleteRetainedMessageReply)(nil),    // 97: tallymq.v1.DeleteRetainedMessageReply
+	(*ListUnfinishedMessagesRequest)(nil), // 98: tallymq.v1.ListUnfinishedMessagesRequest
+	(*ListUnfinishedMessagesReply)(nil),   // 99: tallymq.v1.ListUnfinishedMessagesReply
+	(*UnfinishedMessage)(nil),             // 100: tallymq.v1.UnfinishedMessage
+	(*RetryMessagesRequest)(nil),          // 101: tallymq.v1.RetryMessagesRequest
+	(*RetryMessagesReply)(nil),            // 102: tallymq.v1.RetryMessagesReply
+	(*ListDelayedMessagesRequest)(nil),    // 103: tallymq.v1.ListDelayedMessagesRequest
+	(*ListDelayedMessagesReply)(nil),      // 104: tallymq.v1.ListDelayedMessagesReply
+	(*DelayedMessage)(nil),                // 105: tallymq.v1.DelayedMessage
+	(*ListConnectionsRequest)(nil),        // 106: tallymq.v1.ListConnectionsRequest
+	(*ListConnectionsReply)(nil),          // 107: tallymq.v1.ListConnectionsReply
+	(*Connection)(nil),                    // 108: tallymq.v1.Connection
+	(*CloseConnectionsRequest)(nil),       // 109: tallymq.v1.CloseConnectionsRequest
+	(*CloseConnectionsReply)(nil),         // 110: tallymq.v1.CloseConnectionsReply
+	(*TopicSpace)(nil),                    // 111: tallymq.v1.TopicSpace
+	(*EraseDeletedRequest)(nil),           // 112: tallymq.v1.EraseDeletedRequest
+	(*EraseDeletedReply)(nil),             // 113: tallymq.v1.EraseDeletedReply
+	(*NodeErasure)(nil),                   // 114: tallymq.v1.NodeErasure
+	(*ListAuditRecordsRequest)(nil),       // 115: tallymq.v1.ListAuditRecordsRequest
+	(*ListAuditRecordsReply)(nil),         // 116: tallymq.v1.ListAuditRecordsReply
+	(*AuditRecord)(nil),                   // 117: tallymq.v1.AuditRecord
+	(*CancelMessageRequest)(nil),          // 118: tallymq.v1.CancelMessageRequest
+	(*CancelMessageReply)(nil),            // 119: tallymq.v1.CancelMessageReply
+	(*Transaction)(nil),                   // 120: tallymq.v1.Transaction
+	(*TransactionEvent)(nil),              // 121: tallymq.v1.TransactionEvent
+	(*ListTransactionsRequest)(nil),       // 122: tallymq.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),         // 123: tallymq.v1.ListTransactionsReply
+	(*GetTransactionRequest)(nil),         // 124: tallymq.v1.GetTransactionRequest
+	(*GetTransactionReply)(nil),           // 125: tallymq.v1.GetTransactionReply
+	(*CheckTransactionRequest)(nil),       // 126: tallymq.v1.CheckTransactionRequest
+	(*CheckTransactionReply)(nil),         // 127: tallymq.v1.CheckTransactionReply
+	(*DecideTransactionRequest)(nil),      // 128: tallymq.v1.DecideTransactionRequest
+	(*DecideTransactionReply)(nil),        // 129: tallymq.v1.DecideTransactionReply
+	(*Mirror)(nil),                        // 130: tallymq.v1.Mirror
+	(*MirroredTopic)(nil),                 // 131: tallymq.v1.MirroredTopic
+	(*CreateMirrorRequest)(nil),           // 132: tallymq.v1.CreateMirrorRequest
+	(*GetMirrorRequest)(nil),              // 133: tallymq.v1.GetMirrorRequest
+	(*MirrorReply)(nil),                   // 134: tallymq.v1.MirrorReply
+	(*ListMirrorsRequest)(nil),            // 135: tallymq.v1.ListMirrorsRequest
+	(*ListMirrorsReply)(nil),              // 136: tallymq.v1.ListMirrorsReply
+	(*DeleteMirrorRequest)(nil),           // 137: tallymq.v1.DeleteMirrorRequest
+	(*DeleteMirrorReply)(nil),             // 138: tallymq.v1.DeleteMirrorReply
+	(*GetMirrorSourceRequest)(nil),        // 139: tallymq.v1.GetMirrorSourceRequest
+	(*MirrorSource)(nil),                  // 140: tallymq.v1.MirrorSource
+	(*MirrorCheckpoint)(nil),              // 141: tallymq.v1.MirrorCheckpoint
+	(*BrowseForMirrorRequest)(nil),        // 142: tallymq.v1.BrowseForMirrorRequest
+	(*MirrorOrigin)(nil),                  // 143: tallymq.v1.MirrorOrigin
+	(*MirrorCopy)(nil),                    // 144: tallymq.v1.MirrorCopy
+	(*MirrorBatch)(nil),                   // 145: tallymq.v1.MirrorBatch
+	(*MirrorFinished)(nil),                // 146: tallymq.v1.MirrorFinished
+	(*MirrorPage)(nil),                    // 147: tallymq.v1.MirrorPage
+	(*MirrorFilter)(nil),                  // 148: tallymq.v1.MirrorFilter
+	(*Webhook)(nil),                       // 149: tallymq.v1.Webhook
+	(*CreateWebhookRequest)(nil),          // 150: tallymq.v1.CreateWebhookRequest
+	(*UpdateWebhookRequest)(nil),          // 151: tallymq.v1.UpdateWebhookRequest
+	(*GetWebhookRequest)(nil),             // 152: tallymq.v1.GetWebhookRequest
+	(*WebhookReply)(nil),                  // 153: tallymq.v1.WebhookReply
+	(*DeleteWebhookRequest)(nil),          // 154: tallymq.v1.DeleteWebhookRequest
+	(*DeleteWebhookReply)(nil),            // 155: tallymq.v1.DeleteWebhookReply
+	(*ListWebhooksRequest)(nil),           // 156: tallymq.v1.ListWebhooksRequest
+	(*ListWebhooksReply)(nil),             // 157: tallymq.v1.ListWebhooksReply
+	(*Quotas)(nil),                        // 158: tallymq.v1.Quotas
+	(*Account)(nil),                       // 159: tallymq.v1.Account
+	(*CreateTenantRequest)(nil),           // 160: tallymq.v1.CreateTenantRequest
+	(*CreateTenantReply)(nil),             // 161: tallymq.v1.CreateTenantReply
+	(*UpdateTenantRequest)(nil),           // 162: tallymq.v1.UpdateTenantRequest
+	(*UpdateTenantReply)(nil),             // 163: tallymq.v1.UpdateTenantReply
+	(*DeleteTenantRequest)(nil),           // 164: tallymq.v1.DeleteTenantRequest
+	(*DeleteTenantReply)(nil),             // 165: tallymq.v1.DeleteTenantReply
+	(*ListTenantsRequest)(nil),            // 166: tallymq.v1.ListTenantsRequest
+	(*ListTenantsReply)(nil),              // 167: tallymq.v1.ListTenantsReply
+	(*GetTenantRequest)(nil),              // 168: tallymq.v1.GetTenantRequest
+	(*GetTenantReply)(nil),                // 169: tallymq.v1.GetTenantReply
+	(*UpdateUserQuotasRequest)(nil),       // 170: tallymq.v1.UpdateUserQuotasRequest
+	(*UpdateUserQuotasReply)(nil),         // 171: tallymq.v1.UpdateUserQuotasReply
+	(*GetUserQuotasRequest)(nil),          // 172: tallymq.v1.GetUserQuotasRequest
+	(*GetUserQuotasReply)(nil),            // 173: tallymq.v1.GetUserQuotasReply
+	(*GetClusterStatusRequest)(nil),       // 174: tallymq.v1.GetClusterStatusRequest
+	(*GetClusterStatusReply)(nil),         // 175: tallymq.v1.GetClusterStatusReply
+	(*NodeStatus)(nil),                    // 176: tallymq.v1.NodeStatus
+	(*ShardStatus)(nil),                   // 177: tallymq.v1.ShardStatus
+	(*ListNodesRequest)(nil),              // 178: tallymq.v1.ListNodesRequest
+	(*ListNodesReply)(nil),                // 179: tallymq.v1.ListNodesReply
+	(*GetNodeRequest)(nil),                // 180: tallymq.v1.GetNodeRequest
+	(*GetNodeReply)(nil),                  // 181: tallymq.v1.GetNodeReply
+	(*NodeReport)(nil),                    // 182: tallymq.v1.NodeReport
+	(*DatabaseConflict)(nil),              // 183: tallymq.v1.DatabaseConflict
+	(*UnreadTopic)(nil),                   // 184: tallymq.v1.UnreadTopic
+	(*ExpiringCredential)(nil),            // 185: tallymq.v1.ExpiringCredential
+	(*UpgradeStatus)(nil),                 // 186: tallymq.v1.UpgradeStatus
+	(*NodeLoad)(nil),                      // 187: tallymq.v1.NodeLoad
+	(*BusyTopic)(nil),                     // 188: tallymq.v1.BusyTopic
+	(*NodeSetup)(nil),                     // 189: tallymq.v1.NodeSetup
+	(*NodeZone)(nil),                      // 190: tallymq.v1.NodeZone
+	(*DiskStatus)(nil),                    // 191: tallymq.v1.DiskStatus
+	(*StalledReplica)(nil),                // 192: tallymq.v1.StalledReplica
+	(*BlockedKey)(nil),                    // 193: tallymq.v1.BlockedKey
+	(*StalledConsumers)(nil),              // 194: tallymq.v1.StalledConsumers
+	(*StalledGroup)(nil),                  // 195: tallymq.v1.StalledGroup
+	(*UnprotectedGroup)(nil),              // 196: tallymq.v1.UnprotectedGroup
+	(*GetHistoryRequest)(nil),             // 197: tallymq.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),               // 198: tallymq.v1.GetHistoryReply
+	(*HistorySample)(nil),                 // 199: tallymq.v1.HistorySample
+	(*GetFlowsRequest)(nil),               // 200: tallymq.v1.GetFlowsRequest
+	(*GetFlowsReply)(nil),                 // 201: tallymq.v1.GetFlowsReply
+	(*ProducerFlow)(nil),                  // 202: tallymq.v1.ProducerFlow
+	(*ConsumerFlow)(nil),                  // 203: tallymq.v1.ConsumerFlow
+	(*GatewayStatus)(nil),                 // 204: tallymq.v1.GatewayStatus
+	(*GroupLag)(nil),                      // 205: tallymq.v1.GroupLag
+	(*DeadLetterCounts)(nil),              // 206: tallymq.v1.DeadLetterCounts
+	(*DeadLetterCount)(nil),               // 207: tallymq.v1.DeadLetterCount
+	(*CertificateStatus)(nil),             // 208: tallymq.v1.CertificateStatus
+	(*ListShardsRequest)(nil),             // 209: tallymq.v1.ListShardsRequest
+	(*ListShardsReply)(nil),               // 210: tallymq.v1.ListShardsReply
+	(*BeginBackupRequest)(nil),            // 211: tallymq.v1.BeginBackupRequest
+	(*BeginBackupReply)(nil),              // 212: tallymq.v1.BeginBackupReply
+	(*BackupShard)(nil),                   // 213: tallymq.v1.BackupShard
+	(*ConfirmBackupRequest)(nil),          // 214: tallymq.v1.ConfirmBackupRequest
+	(*ConfirmBackupReply)(nil),            // 215: tallymq.v1.ConfirmBackupReply
+	(*GetBackupPageRequest)(nil),          // 216: tallymq.v1.GetBackupPageRequest
+	(*GetBackupPageReply)(nil),            // 217: tallymq.v1.GetBackupPageReply
+	(*EndBackupRequest)(nil),              // 218: tallymq.v1.EndBackupRequest
+	(*EndBackupReply)(nil),                // 219: tallymq.v1.EndBackupReply
+	(*GetShardRequest)(nil),               // 220: tallymq.v1.GetShardRequest
+	(*GetShardReply)(nil),                 // 221: tallymq.v1.GetShardReply
+	(*ShardReport)(nil),                   // 222: tallymq.v1.ShardReport
+	(*PeerCopy)(nil),                      // 223: tallymq.v1.PeerCopy
+	(*Operation)(nil),                     // 224: tallymq.v1.Operation
+	(*PlanStep)(nil),                      // 225: tallymq.v1.PlanStep
+	(*AddNodeRequest)(nil),                // 226: tallymq.v1.AddNodeRequest
+	(*AddNodeReply)(nil),                  // 227: tallymq.v1.AddNodeReply
+	(*RemoveNodeRequest)(nil),             // 228: tallymq.v1.RemoveNodeRequest
+	(*RemoveNodeReply)(nil),               // 229: tallymq.v1.RemoveNodeReply
+	(*ReplaceNodeRequest)(nil),            // 230: tallymq.v1.ReplaceNodeRequest
+	(*ReplaceNodeReply)(nil),              // 231: tallymq.v1.ReplaceNodeReply
+	(*TransferShardRequest)(nil),          // 232: tallymq.v1.TransferShardRequest
+	(*TransferShardReply)(nil),            // 233: tallymq.v1.TransferShardReply
+	(*SyncShardTimeRequest)(nil),          // 234: tallymq.v1.SyncShardTimeRequest
+	(*SyncShardTimeReply)(nil),            // 235: tallymq.v1.SyncShardTimeReply
+	(*ResizeClusterRequest)(nil),          // 236: tallymq.v1.ResizeClusterRequest
+	(*ResizeClusterReply)(nil),            // 237: tallymq.v1.ResizeClusterReply
+	(*SetZonesRequest)(nil),               // 238: tallymq.v1.SetZonesRequest
+	(*SetZonesReply)(nil),                 // 239: tallymq.v1.SetZonesReply
+	(*FinishUpgradeRequest)(nil),          // 240: tallymq.v1.FinishUpgradeRequest
+	(*FinishUpgradeReply)(nil),            // 241: tallymq.v1.FinishUpgradeReply
+	(*DrainNodeRequest)(nil),              // 242: tallymq.v1.DrainNodeRequest
+	(*DrainNodeReply)(nil),                // 243: tallymq.v1.DrainNodeReply
+	(*UndrainNodeRequest)(nil),            // 244: tallymq.v1.UndrainNodeRequest
+	(*UndrainNodeReply)(nil),              // 245: tallymq.v1.UndrainNodeReply
+	(*ListOperationsRequest)(nil),         // 246: tallymq.v1.ListOperationsRequest
+	(*ListOperationsReply)(nil),           // 247: tallymq.v1.ListOperationsReply
+	(*GetOperationRequest)(nil),           // 248: tallymq.v1.GetOperationRequest
+	(*GetOperationReply)(nil),             // 249: tallymq.v1.GetOperationReply
+	(*CancelOperationRequest)(nil),        // 250: tallymq.v1.CancelOperationRequest
+	(*CancelOperationReply)(nil),          // 251: tallymq.v1.CancelOperationReply
+	(*GetAuthorityRequest)(nil),           // 252: tallymq.v1.GetAuthorityRequest
+	(*GetAuthorityReply)(nil),             // 253: tallymq.v1.GetAuthorityReply
+	(*JoinRequest)(nil),                   // 254: tallymq.v1.JoinRequest
+	(*JoinReply)(nil),                     // 255: tallymq.v1.JoinReply
+	(*Setting)(nil),                       // 256: tallymq.v1.Setting
+	(*Grant)(nil),                         // 257: tallymq.v1.Grant
+	(*UserKey)(nil),                       // 258: tallymq.v1.UserKey
+	(*User)(nil),                          // 259: tallymq.v1.User
+	(*UserReply)(nil),                     // 260: tallymq.v1.UserReply
+	(*CreateUserRequest)(nil),             // 261: tallymq.v1.CreateUserRequest
+	(*AddUserKeyRequest)(nil),             // 262: tallymq.v1.AddUserKeyRequest
+	(*DeleteUserKeyRequest)(nil),          // 263: tallymq.v1.DeleteUserKeyRequest
+	(*DeleteUserRequest)(nil),             // 264: tallymq.v1.DeleteUserRequest
+	(*DeleteUserReply)(nil),               // 265: tallymq.v1.DeleteUserReply
+	(*SuspendUserRequest)(nil),            // 266: tallymq.v1.SuspendUserRequest
+	(*ResumeUserRequest)(nil),             // 267: tallymq.v1.ResumeUserRequest
+	(*UpdateDefaultQuotasRequest)(nil),    // 268: tallymq.v1.UpdateDefaultQuotasRequest
+	(*GetDefaultQuotasRequest)(nil),       // 269: tallymq.v1.GetDefaultQuotasRequest
+	(*DefaultQuotasReply)(nil),            // 270: tallymq.v1.DefaultQuotasReply
+	(*GetUserRequest)(nil),                // 271: tallymq.v1.GetUserRequest
+	(*ListUsersRequest)(nil),              // 272: tallymq.v1.ListUsersRequest
+	(*ListUsersReply)(nil),                // 273: tallymq.v1.ListUsersReply
+	(*AddGrantsRequest)(nil),              // 274: tallymq.v1.AddGrantsRequest
+	(*RemoveGrantsRequest)(nil),           // 275: tallymq.v1.RemoveGrantsRequest
+	(*SetAuthModeRequest)(nil),            // 276: tallymq.v1.SetAuthModeRequest
+	(*SetAuthModeReply)(nil),              // 277: tallymq.v1.SetAuthModeReply
+	(*GetAuthStatusRequest)(nil),          // 278: tallymq.v1.GetAuthStatusRequest
+	(*GetAuthStatusReply)(nil),            // 279: tallymq.v1.GetAuthStatusReply
+	(*GetPermissionRequest)(nil),          // 280: tallymq.v1.GetPermissionRequest
+	(*GetPermissionReply)(nil),            // 281: tallymq.v1.GetPermissionReply
+	(*HandlerConflict)(nil),               // 282: tallymq.v1.HandlerConflict
+	(*Record)(nil),                        // 283: tallymq.v1.Record
+	(*Delivery)(nil),                      // 284: tallymq.v1.Delivery
+	(*Handle)(nil),                        // 285: tallymq.v1.Handle
 }
 var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	1,   // 0: tallymq.v1.TopicSettings.order:type_name -> tallymq.v1.TopicOrder
@@ -22496,8 +22577,8 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	39,  // 18: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
 	40,  // 19: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
 	48,  // 20: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
-	204, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
-	281, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	205, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
+	282, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
 	37,  // 23: tallymq.v1.Group.read_topics:type_name -> tallymq.v1.ReadTopics
 	35,  // 24: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
 	39,  // 25: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
@@ -22513,340 +22594,342 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	49,  // 35: tallymq.v1.ResetGroupReply.queues:type_name -> tallymq.v1.QueueReset
 	36,  // 36: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
 	36,  // 37: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
-	80,  // 38: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	80,  // 39: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	75,  // 40: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
-	73,  // 41: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
-	6,   // 42: tallymq.v1.TracedMessage.state:type_name -> tallymq.v1.MessageState
-	74,  // 43: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
-	7,   // 44: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
-	5,   // 45: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
-	282, // 46: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
-	8,   // 47: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
-	283, // 48: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	283, // 49: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
-	119, // 50: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	282, // 51: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
-	89,  // 52: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
-	94,  // 53: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
-	99,  // 54: tallymq.v1.ListUnfinishedMessagesReply.messages:type_name -> tallymq.v1.UnfinishedMessage
-	9,   // 55: tallymq.v1.UnfinishedMessage.state:type_name -> tallymq.v1.UnfinishedState
-	104, // 56: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
-	107, // 57: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
-	113, // 58: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
-	116, // 59: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
-	284, // 60: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
-	10,  // 61: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
-	11,  // 62: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	119, // 63: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	119, // 64: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	120, // 65: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	119, // 66: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	130, // 67: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
-	129, // 68: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
-	129, // 69: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
-	140, // 70: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	142, // 71: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
-	143, // 72: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
-	140, // 73: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	139, // 74: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
-	140, // 75: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	144, // 76: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
-	145, // 77: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
-	147, // 78: tallymq.v1.MirrorPage.filters:type_name -> tallymq.v1.MirrorFilter
-	148, // 79: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
-	148, // 80: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
-	157, // 81: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
-	157, // 82: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
-	157, // 83: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	158, // 84: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
-	157, // 85: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	158, // 86: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
-	158, // 87: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
-	158, // 88: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
-	158, // 89: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
-	157, // 90: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	158, // 91: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
-	158, // 92: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
-	175, // 93: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	176, // 94: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
-	12,  // 95: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	175, // 96: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	175, // 97: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	181, // 98: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	207, // 99: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	205, // 100: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	204, // 101: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	203, // 102: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
-	194, // 103: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
-	194, // 104: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
-	190, // 105: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
-	110, // 106: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
-	191, // 107: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
-	192, // 108: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
-	281, // 109: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	195, // 110: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
-	188, // 111: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
-	186, // 112: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
-	185, // 113: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
-	193, // 114: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
-	183, // 115: tallymq.v1.NodeReport.unread_topics:type_name -> tallymq.v1.UnreadTopic
-	184, // 116: tallymq.v1.NodeReport.expiring_credentials:type_name -> tallymq.v1.ExpiringCredential
-	182, // 117: tallymq.v1.NodeReport.database_conflicts:type_name -> tallymq.v1.DatabaseConflict
-	187, // 118: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
-	189, // 119: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
-	198, // 120: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
-	201, // 121: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
-	202, // 122: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
-	206, // 123: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	221, // 124: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	212, // 125: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
-	13,  // 126: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
-	221, // 127: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	176, // 128: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	222, // 129: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
-	14,  // 130: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
-	15,  // 131: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
-	16,  // 132: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	224, // 133: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	223, // 134: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	224, // 135: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	223, // 136: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	224, // 137: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	223, // 138: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	224, // 139: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	224, // 140: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
-	189, // 141: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
-	224, // 142: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
-	224, // 143: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	223, // 144: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	223, // 145: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	224, // 146: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	223, // 147: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	175, // 148: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	255, // 149: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	257, // 150: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
-	256, // 151: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
-	184, // 152: tallymq.v1.User.expiring:type_name -> tallymq.v1.ExpiringCredential
-	258, // 153: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
-	157, // 154: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	157, // 155: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
-	258, // 156: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
-	256, // 157: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	256, // 158: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	17,  // 159: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
-	17,  // 160: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
-	256, // 161: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
-	17,  // 162: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
-	21,  // 163: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
-	23,  // 164: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
-	25,  // 165: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
-	31,  // 166: tallymq.v1.Admin.PurgeTopic:input_type -> tallymq.v1.PurgeTopicRequest
-	27,  // 167: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
-	29,  // 168: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
-	42,  // 169: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
-	44,  // 170: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
-	46,  // 171: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
-	50,  // 172: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
-	52,  // 173: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
-	54,  // 174: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
-	56,  // 175: tallymq.v1.Admin.LeaveTopic:input_type -> tallymq.v1.LeaveTopicRequest
-	58,  // 176: tallymq.v1.Admin.StartGroup:input_type -> tallymq.v1.StartGroupRequest
-	97,  // 177: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
-	100, // 178: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
-	60,  // 179: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	62,  // 180: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	64,  // 181: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
-	66,  // 182: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
-	67,  // 183: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
-	78,  // 184: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
-	70,  // 185: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
-	71,  // 186: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
-	68,  // 187: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
-	76,  // 188: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
-	81,  // 189: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	102, // 190: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
-	117, // 191: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
-	83,  // 192: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
-	85,  // 193: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	121, // 194: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	123, // 195: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	125, // 196: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	127, // 197: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	87,  // 198: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
-	90,  // 199: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
-	92,  // 200: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
-	95,  // 201: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
-	131, // 202: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
-	134, // 203: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
-	132, // 204: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
-	136, // 205: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
-	138, // 206: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
-	141, // 207: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
-	149, // 208: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
-	150, // 209: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
-	153, // 210: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
-	151, // 211: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
-	155, // 212: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
-	159, // 213: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
-	161, // 214: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
-	163, // 215: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
-	165, // 216: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
-	167, // 217: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
-	169, // 218: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
-	171, // 219: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
-	267, // 220: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
-	268, // 221: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
-	260, // 222: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
-	271, // 223: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
-	270, // 224: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
-	263, // 225: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
-	265, // 226: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
-	266, // 227: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
-	261, // 228: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
-	262, // 229: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
-	273, // 230: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
-	274, // 231: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
-	275, // 232: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
-	277, // 233: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
-	279, // 234: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
-	173, // 235: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	177, // 236: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	179, // 237: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	196, // 238: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
-	199, // 239: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
-	210, // 240: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
-	213, // 241: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
-	215, // 242: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
-	217, // 243: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
-	208, // 244: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	219, // 245: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	225, // 246: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	227, // 247: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	229, // 248: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	231, // 249: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	233, // 250: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
-	235, // 251: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
-	237, // 252: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
-	239, // 253: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
-	241, // 254: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
-	243, // 255: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
-	245, // 256: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	114, // 257: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
-	105, // 258: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
-	108, // 259: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
-	111, // 260: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
-	247, // 261: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	249, // 262: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	251, // 263: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	253, // 264: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	22,  // 265: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	24,  // 266: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
-	26,  // 267: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	32,  // 268: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
-	28,  // 269: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	30,  // 270: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	43,  // 271: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	45,  // 272: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
-	47,  // 273: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
-	51,  // 274: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	53,  // 275: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	55,  // 276: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	57,  // 277: tallymq.v1.Admin.LeaveTopic:output_type -> tallymq.v1.LeaveTopicReply
-	59,  // 278: tallymq.v1.Admin.StartGroup:output_type -> tallymq.v1.StartGroupReply
-	98,  // 279: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
-	101, // 280: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
-	61,  // 281: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	63,  // 282: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	65,  // 283: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
-	79,  // 284: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	79,  // 285: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
-	79,  // 286: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	72,  // 287: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
-	72,  // 288: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
-	69,  // 289: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
-	77,  // 290: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
-	82,  // 291: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	103, // 292: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
-	118, // 293: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
-	84,  // 294: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
-	86,  // 295: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	122, // 296: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	124, // 297: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	126, // 298: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	128, // 299: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	88,  // 300: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
-	91,  // 301: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
-	93,  // 302: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
-	96,  // 303: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
-	133, // 304: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
-	135, // 305: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
-	133, // 306: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
-	137, // 307: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
-	139, // 308: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
-	146, // 309: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
-	152, // 310: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
-	152, // 311: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
-	154, // 312: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
-	152, // 313: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
-	156, // 314: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
-	160, // 315: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
-	162, // 316: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
-	164, // 317: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
-	166, // 318: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
-	168, // 319: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
-	170, // 320: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
-	172, // 321: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
-	269, // 322: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	269, // 323: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	259, // 324: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
-	272, // 325: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
-	259, // 326: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
-	264, // 327: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
-	259, // 328: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
-	259, // 329: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
-	259, // 330: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
-	259, // 331: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
-	259, // 332: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
-	259, // 333: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
-	276, // 334: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
-	278, // 335: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
-	280, // 336: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
-	174, // 337: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	178, // 338: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	180, // 339: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	197, // 340: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
-	200, // 341: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
-	211, // 342: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
-	214, // 343: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
-	216, // 344: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
-	218, // 345: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
-	209, // 346: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	220, // 347: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	226, // 348: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	228, // 349: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	230, // 350: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	232, // 351: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	234, // 352: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
-	236, // 353: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
-	238, // 354: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
-	240, // 355: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
-	242, // 356: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
-	244, // 357: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
-	246, // 358: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	115, // 359: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
-	106, // 360: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
-	109, // 361: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
-	112, // 362: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
-	248, // 363: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	250, // 364: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	252, // 365: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	254, // 366: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	265, // [265:367] is the sub-list for method output_type
-	163, // [163:265] is the sub-list for method input_type
-	163, // [163:163] is the sub-list for extension type_name
-	163, // [163:163] is the sub-list for extension extendee
-	0,   // [0:163] is the sub-list for field type_name
+	81,  // 38: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	81,  // 39: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	76,  // 40: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
+	72,  // 41: tallymq.v1.TraceQueueRequest.further_queues:type_name -> tallymq.v1.TopicQueue
+	74,  // 42: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
+	73,  // 43: tallymq.v1.TraceReply.further_replies:type_name -> tallymq.v1.TraceReply
+	6,   // 44: tallymq.v1.TracedMessage.state:type_name -> tallymq.v1.MessageState
+	75,  // 45: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
+	7,   // 46: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
+	5,   // 47: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
+	283, // 48: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
+	8,   // 49: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
+	284, // 50: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	284, // 51: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
+	120, // 52: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	283, // 53: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	90,  // 54: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
+	95,  // 55: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
+	100, // 56: tallymq.v1.ListUnfinishedMessagesReply.messages:type_name -> tallymq.v1.UnfinishedMessage
+	9,   // 57: tallymq.v1.UnfinishedMessage.state:type_name -> tallymq.v1.UnfinishedState
+	105, // 58: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
+	108, // 59: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
+	114, // 60: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
+	117, // 61: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
+	285, // 62: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	10,  // 63: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
+	11,  // 64: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
+	120, // 65: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	120, // 66: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	121, // 67: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	120, // 68: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	131, // 69: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
+	130, // 70: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
+	130, // 71: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
+	141, // 72: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	143, // 73: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
+	144, // 74: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
+	141, // 75: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	140, // 76: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
+	141, // 77: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	145, // 78: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
+	146, // 79: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
+	148, // 80: tallymq.v1.MirrorPage.filters:type_name -> tallymq.v1.MirrorFilter
+	149, // 81: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
+	149, // 82: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
+	158, // 83: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
+	158, // 84: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
+	158, // 85: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	159, // 86: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
+	158, // 87: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	159, // 88: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
+	159, // 89: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
+	159, // 90: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
+	159, // 91: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
+	158, // 92: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	159, // 93: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
+	159, // 94: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
+	176, // 95: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	177, // 96: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	12,  // 97: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
+	176, // 98: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	176, // 99: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	182, // 100: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	208, // 101: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	206, // 102: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	205, // 103: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	204, // 104: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
+	195, // 105: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
+	195, // 106: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
+	191, // 107: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
+	111, // 108: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
+	192, // 109: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
+	193, // 110: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
+	282, // 111: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	196, // 112: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
+	189, // 113: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
+	187, // 114: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
+	186, // 115: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
+	194, // 116: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
+	184, // 117: tallymq.v1.NodeReport.unread_topics:type_name -> tallymq.v1.UnreadTopic
+	185, // 118: tallymq.v1.NodeReport.expiring_credentials:type_name -> tallymq.v1.ExpiringCredential
+	183, // 119: tallymq.v1.NodeReport.database_conflicts:type_name -> tallymq.v1.DatabaseConflict
+	188, // 120: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
+	190, // 121: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
+	199, // 122: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
+	202, // 123: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
+	203, // 124: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
+	207, // 125: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	222, // 126: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	213, // 127: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
+	13,  // 128: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
+	222, // 129: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	177, // 130: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	223, // 131: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	14,  // 132: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
+	15,  // 133: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
+	16,  // 134: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
+	225, // 135: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	224, // 136: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	225, // 137: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	224, // 138: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	225, // 139: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	224, // 140: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	225, // 141: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	225, // 142: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
+	190, // 143: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
+	225, // 144: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
+	225, // 145: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	224, // 146: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	224, // 147: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	225, // 148: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	224, // 149: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	176, // 150: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	256, // 151: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	258, // 152: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
+	257, // 153: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
+	185, // 154: tallymq.v1.User.expiring:type_name -> tallymq.v1.ExpiringCredential
+	259, // 155: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
+	158, // 156: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	158, // 157: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
+	259, // 158: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
+	257, // 159: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	257, // 160: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	17,  // 161: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
+	17,  // 162: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
+	257, // 163: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
+	17,  // 164: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
+	21,  // 165: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
+	23,  // 166: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
+	25,  // 167: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
+	31,  // 168: tallymq.v1.Admin.PurgeTopic:input_type -> tallymq.v1.PurgeTopicRequest
+	27,  // 169: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
+	29,  // 170: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
+	42,  // 171: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
+	44,  // 172: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
+	46,  // 173: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
+	50,  // 174: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
+	52,  // 175: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
+	54,  // 176: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
+	56,  // 177: tallymq.v1.Admin.LeaveTopic:input_type -> tallymq.v1.LeaveTopicRequest
+	58,  // 178: tallymq.v1.Admin.StartGroup:input_type -> tallymq.v1.StartGroupRequest
+	98,  // 179: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
+	101, // 180: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
+	60,  // 181: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	62,  // 182: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	64,  // 183: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
+	66,  // 184: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
+	67,  // 185: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
+	79,  // 186: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
+	70,  // 187: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
+	71,  // 188: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
+	68,  // 189: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
+	77,  // 190: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
+	82,  // 191: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	103, // 192: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
+	118, // 193: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
+	84,  // 194: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
+	86,  // 195: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	122, // 196: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	124, // 197: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	126, // 198: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	128, // 199: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	88,  // 200: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
+	91,  // 201: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
+	93,  // 202: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
+	96,  // 203: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
+	132, // 204: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
+	135, // 205: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
+	133, // 206: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
+	137, // 207: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
+	139, // 208: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
+	142, // 209: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
+	150, // 210: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
+	151, // 211: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
+	154, // 212: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
+	152, // 213: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
+	156, // 214: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
+	160, // 215: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
+	162, // 216: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
+	164, // 217: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
+	166, // 218: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
+	168, // 219: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
+	170, // 220: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
+	172, // 221: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
+	268, // 222: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
+	269, // 223: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
+	261, // 224: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
+	272, // 225: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
+	271, // 226: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
+	264, // 227: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
+	266, // 228: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
+	267, // 229: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
+	262, // 230: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
+	263, // 231: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
+	274, // 232: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
+	275, // 233: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
+	276, // 234: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
+	278, // 235: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
+	280, // 236: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
+	174, // 237: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	178, // 238: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	180, // 239: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	197, // 240: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
+	200, // 241: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
+	211, // 242: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
+	214, // 243: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
+	216, // 244: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
+	218, // 245: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
+	209, // 246: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	220, // 247: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	226, // 248: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	228, // 249: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	230, // 250: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	232, // 251: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	234, // 252: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
+	236, // 253: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
+	238, // 254: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
+	240, // 255: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
+	242, // 256: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
+	244, // 257: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
+	246, // 258: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	115, // 259: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
+	106, // 260: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
+	109, // 261: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
+	112, // 262: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
+	248, // 263: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	250, // 264: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	252, // 265: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	254, // 266: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	22,  // 267: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	24,  // 268: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
+	26,  // 269: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	32,  // 270: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
+	28,  // 271: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	30,  // 272: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	43,  // 273: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	45,  // 274: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
+	47,  // 275: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
+	51,  // 276: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	53,  // 277: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	55,  // 278: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	57,  // 279: tallymq.v1.Admin.LeaveTopic:output_type -> tallymq.v1.LeaveTopicReply
+	59,  // 280: tallymq.v1.Admin.StartGroup:output_type -> tallymq.v1.StartGroupReply
+	99,  // 281: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
+	102, // 282: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
+	61,  // 283: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	63,  // 284: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	65,  // 285: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
+	80,  // 286: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	80,  // 287: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
+	80,  // 288: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	73,  // 289: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
+	73,  // 290: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
+	69,  // 291: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
+	78,  // 292: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
+	83,  // 293: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	104, // 294: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
+	119, // 295: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
+	85,  // 296: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
+	87,  // 297: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	123, // 298: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	125, // 299: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	127, // 300: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	129, // 301: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	89,  // 302: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
+	92,  // 303: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
+	94,  // 304: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
+	97,  // 305: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
+	134, // 306: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
+	136, // 307: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
+	134, // 308: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
+	138, // 309: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
+	140, // 310: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
+	147, // 311: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
+	153, // 312: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
+	153, // 313: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
+	155, // 314: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
+	153, // 315: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
+	157, // 316: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
+	161, // 317: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
+	163, // 318: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
+	165, // 319: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
+	167, // 320: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
+	169, // 321: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
+	171, // 322: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
+	173, // 323: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
+	270, // 324: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	270, // 325: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	260, // 326: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
+	273, // 327: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
+	260, // 328: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
+	265, // 329: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
+	260, // 330: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
+	260, // 331: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
+	260, // 332: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
+	260, // 333: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
+	260, // 334: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
+	260, // 335: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
+	277, // 336: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
+	279, // 337: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
+	281, // 338: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
+	175, // 339: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	179, // 340: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	181, // 341: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	198, // 342: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
+	201, // 343: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
+	212, // 344: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
+	215, // 345: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
+	217, // 346: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
+	219, // 347: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
+	210, // 348: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	221, // 349: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	227, // 350: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	229, // 351: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	231, // 352: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	233, // 353: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	235, // 354: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
+	237, // 355: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
+	239, // 356: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
+	241, // 357: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
+	243, // 358: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
+	245, // 359: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
+	247, // 360: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	116, // 361: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
+	107, // 362: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
+	110, // 363: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
+	113, // 364: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
+	249, // 365: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	251, // 366: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	253, // 367: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	255, // 368: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	267, // [267:369] is the sub-list for method output_type
+	165, // [165:267] is the sub-list for method input_type
+	165, // [165:165] is the sub-list for extension type_name
+	165, // [165:165] is the sub-list for extension extendee
+	0,   // [0:165] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_admin_proto_init() }
@@ -22859,20 +22942,20 @@ func file_tallymq_proto_admin_proto_init() {
 	file_tallymq_proto_admin_proto_msgTypes[5].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[21].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[28].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[55].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[83].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[96].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[132].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[139].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[163].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[186].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[56].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[84].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[97].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[133].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[140].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[164].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[187].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_admin_proto_rawDesc), len(file_tallymq_proto_admin_proto_rawDesc)),
 			NumEnums:      18,
-			NumMessages:   263,
+			NumMessages:   264,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -11,9 +11,11 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 from tallymq._base.formats import time_text
+from tallymq._shared.message_search.read_ahead import ReadAhead
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.refusals import Error
 
@@ -86,6 +88,7 @@ class Search:
         """The places that were not checked, by reason."""
         self._failed_shards: dict[int, str] = {}
         self._overtaken: dict[tuple[str, bytes, str], Overtaken] = {}
+        self._read_ahead = ReadAhead(())
         self._topic_of_id = ""
         """Set once the key has turned out to be a message's id."""
         self._done = self._total = self.scanned = self.topics = 0
@@ -131,6 +134,7 @@ class Search:
                 request = pb.TraceTransactionsRequest(shard=shard, topic=self.query.topic)
                 await self._scan(request, shard, f"transactions of shard {shard}")
             self._advance(1)
+        self._read_ahead = ReadAhead(topics)
         for topic in topics:
             if self._topic_of_id in ("", topic.name):
                 await self._search_topic(topic)
@@ -213,7 +217,11 @@ class Search:
             request.id_only = bool(self._topic_of_id)
             if isinstance(request, pb.TraceQueueRequest):
                 request.skip_finished = is_crowded and not self._awaits_redrives(request.topic)
-            if (reply := await self._ask(request, shard, place)) is None:
+            ask = partial(self._ask, request, shard, place)
+            # Once the id's topic is known, the other topics are not searched.
+            if isinstance(request, pb.TraceQueueRequest) and not request.after and not request.id_only:
+                ask = partial(self._read_ahead.ask, request, shard, ask)
+            if (reply := await ask()) is None:
                 return False
             matches += self._merge_all(reply.messages)
             self._note_gaps(reply, place)
@@ -286,7 +294,7 @@ class Search:
                     # Otherwise each of its queues would wait for the timeout.
                     self._failed_shards[shard] = reason
             else:
-                self.scanned += reply.scanned_count
+                self.scanned += sum(each.scanned_count for each in (reply, *reply.further_replies))
                 return reply
         self.note(place, reason)
         return None
@@ -306,7 +314,8 @@ class Search:
         """Add the matches of a reply. Return how many of them are neither on an earlier page nor redriven."""
         for each in seen:
             self._merge(each)
-        self._prune(is_final=False)
+        if seen:
+            self._prune(is_final=False)
         return sum(position_of(each) < self._before and not each.redriven for each in seen)
 
     def _merge(self, seen: pb.TracedMessage) -> None:

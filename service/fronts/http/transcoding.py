@@ -38,7 +38,9 @@ _REQUEST_SCALARS = {
 _HEX_TYPES = (FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_FIXED64)
 _RECORD = messaging_pb2.Record.DESCRIPTOR
 _COMPRESSIONS = {messaging_pb2.COMPRESSION_ZSTD: "zstd", messaging_pb2.COMPRESSION_LZ4: "lz4"}
-_GRPC_ONLY = frozenset(("with_topics", "read_topics", "more_message_ids", "selected_ids", "lists_ids"))
+_GRPC_ONLY = frozenset(
+    ("with_topics", "read_topics", "more_message_ids", "selected_ids", "lists_ids", "further_queues", "further_replies")
+)
 """The fields with which the command line saves calls. The HTTP API does not have them."""
 _DECLARATION = re.compile(r"((?:^ *//.*\n)+)(?:(?:message|enum|service) (\w+)| +rpc (\w+)|.* (\w+) = \d+;)", re.M)
 

@@ -154,3 +154,9 @@ def test_a_trace_shows_only_the_topics_and_groups_that_the_caller_may_see(world)
     assert not world.ask("Admin.TraceTransactions", "other tenant", shard=1, key=names.decided_id.hex()).ByteSize()
     reply = world.ask("Admin.TraceQueue", reader, topic=names.topic, key=names.decided_id.hex())
     assert (len(reply.messages[0].groups), reply.has_hidden) == (0, True)
+    hidden = f"hidden-{names.topic}"
+    world.ask("Admin.CreateTopic", "administrator", name=hidden, beside=names.topic)
+    further = [{"topic": topic} for topic in (names.topic, hidden)]
+    for caller, answered in (("administrator", 2), (reader, 1)):
+        reply = world.ask("Admin.TraceQueue", caller, topic=names.topic, key="traced", further_queues=further)
+        assert len(reply.further_replies) == answered

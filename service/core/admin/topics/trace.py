@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import cache, partial
 
-from tallymq.proto.broker_logic.trace import Trace, Tracer, check_trace
+from tallymq.proto.broker_logic.trace import Shows, Trace, Tracer, check_trace
 from tallymq.proto.broker_logic.validation import check_name
 from tallymq.service.core.access.authorizer import UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.access.policy import Kind
@@ -29,18 +30,34 @@ class TraceAdmin:
         check_trace(trace)
         if (shard := self._cluster.shards.get(trace.shard)) is None:
             raise Refused(Error.UNKNOWN_SHARD, str(trace.shard))
-        return await self._run(principal, shard, trace, Tracer.transactions)
+        return await self._run(principal, shard, trace, lambda tracer, _shows: tracer.transactions())
 
     async def trace_queue(self, principal: Principal, trace: Trace) -> bytes:
-        """Search a part of a queue."""
+        """Search a part of a queue, and then further queues as far as the call has room."""
         check_name(trace.topic, "topic")
         check_trace(trace)
         topic = self._cluster.topic(trace.topic)
         shard = self._cluster.shard_of_queue(topic, trace.queue)
-        return await self._run(principal, shard, trace, lambda tracer: tracer.queue(topic.topic_id))
+
+        def scan(first: Tracer, shows: Shows) -> Iterator[None]:
+            yield from first.queue(topic.topic_id)
+            tracer = first
+            # The caller asks for each queue that is left out, and gets its error then.
+            with suppress(Refused):
+                for name, queue in trace.further_queues:
+                    further = self._cluster.topic(name)
+                    is_here = self._cluster.shard_of_queue(further, queue) is shard
+                    if tracer.reply.next or not is_here or not shows("topic", name):
+                        return
+                    tracer = tracer.following(name, queue)
+                    yield from tracer.queue(further.topic_id)
+                    first.reply.further_replies.append(tracer.reply)
+                    yield
+
+        return await self._run(principal, shard, trace, scan)
 
     async def _run(
-        self, principal: Principal, shard: Shard, trace: Trace, scan: Callable[[Tracer], Iterator[None]]
+        self, principal: Principal, shard: Shard, trace: Trace, scan: Callable[[Tracer, Shows], Iterator[None]]
     ) -> bytes:
         @cache
         def shows(kind: Kind, name: str) -> bool:
@@ -50,7 +67,7 @@ class TraceAdmin:
         await self._cluster.catch_up(shard)
         tracer = Tracer(lambda: shard.view, partial(read_if_kept, shard), trace, shows)
         async with self._scans.queue(principal.name):
-            for _ in scan(tracer):
+            for _ in scan(tracer, shows):
                 await self._cluster.query_slice.pause()
         return tracer.reply.SerializeToString()
 
