@@ -209,8 +209,10 @@ async def test_a_lost_batch_is_reported_at_once_and_begins_few_attempts(postgres
     monkeypatch.setattr(Buffer, "extend", note_attempts)
     with Tally(memory_broker.url) as lost:
         *held, _free = await send(lost, memory_broker, [*range(1, 10), 100])
-        assert len(list(lost.receive("transfers", group="bank", limit=10))) == 10
+        # A message that nothing refers to would fail before its lease ends.
+        leased = list(lost.receive("transfers", group="bank", limit=10))
         memory_broker.advance(31)
+        assert len(leased) == 10
     with Tally(memory_broker.url, inbox=postgres_bank.url()) as tally:
         tally.consumer("transfers", **OPTIONS)(lambda message, db: on_cursor(db, ADD + message.text()))
         with holding(postgres_bank, inbox_rows(postgres_bank, held)):
