@@ -29,7 +29,11 @@ func (c *Client) Flush(ctx context.Context) bool {
 	for _, failed := range undecided.takeFailed() {
 		c.producer.repeatDecision(failed)
 	}
-	for _, done := range undecided.pendingNow() {
+	pending := undecided.pendingNow()
+	if len(pending) > 0 {
+		c.producer.sendAllLingering()
+	}
+	for _, done := range pending {
 		select {
 		case <-done:
 		case <-ctx.Done():

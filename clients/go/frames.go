@@ -174,6 +174,17 @@ func (p *producer) prepareFrame(ctx context.Context, shard uint32, items []*item
 
 // decideFrame stores the decisions of items of one shard. An item whose own decision is refused gets that error.
 func (p *producer) decideFrame(ctx context.Context, shard uint32, items []*item) error {
+	request, groups := p.decideRequest(shard, items)
+	reply, err := p.exchange(ctx, shard, &pb.ProduceRequest{Request: &pb.ProduceRequest_Decide{Decide: request}})
+	p.setOpen(items, false)
+	if err != nil {
+		return err
+	}
+	return noteResults(groups, reply.GetDecide())
+}
+
+// decideRequest returns the request for the decisions of items of one shard, and the items of each of its elements.
+func (p *producer) decideRequest(shard uint32, items []*item) (*pb.DecideRequest, [][]*item) {
 	// Opposite decisions about one half batch are kept apart, because no bit may be in both sets of a Decision.
 	type decisionKey struct {
 		index  uint64
@@ -197,12 +208,12 @@ func (p *producer) decideFrame(ctx context.Context, shard uint32, items []*item)
 		}
 		request.Decisions = append(request.Decisions, decision)
 	}
-	reply, err := p.exchange(ctx, shard, &pb.ProduceRequest{Request: &pb.ProduceRequest_Decide{Decide: request}})
-	p.setOpen(items, false)
-	results := reply.GetDecide().GetResults()
-	if err != nil {
-		return err
-	}
+	return request, groups
+}
+
+// noteResults gives each item whose decision is refused that error.
+func noteResults(groups [][]*item, reply *pb.DecideReply) error {
+	results := reply.GetResults()
 	if len(results) != len(groups) {
 		return errMismatch
 	}

@@ -23,7 +23,7 @@ func newRunRig(t *testing.T) runRig {
 		options: HandlerOptions{KeyRuns: true, Lease: time.Hour}, stopping: context.Background(), held: map[leased]*work{},
 		backlog: backlog{byKey: map[uint64]*keyRun{}}, runSizeMax: keyRunMax,
 	}
-	return runRig{consumer: k, t: t, stream: &subscription{arriving: map[uint32]arrivingLease{}}, reporter: &reporter{}}
+	return runRig{consumer: k, t: t, stream: &subscription{arriving: map[uint32]arrivingLease{}}, reporter: &reporter{consumer: k}}
 }
 
 func (r runRig) deliver(lease, firstOffset uint64, keys ...string) {

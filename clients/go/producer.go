@@ -87,6 +87,7 @@ type lane struct {
 	senders int
 	// isCutting is set while a sender is about to take the pending items.
 	isCutting bool
+	linger    linger // only in a lane of decisions
 }
 
 // producer sends messages and decisions.
@@ -97,9 +98,11 @@ type producer struct {
 	frames    atomic.Uint64
 	turn      atomic.Uint32 // spreads messages without a key over the queues
 	buffer    *semaphore.Weighted
-	busy      atomic.Int64 // the senders of all lanes, and the joint prepares
+	busy      atomic.Int64 // the senders and the lingers of all lanes, and the joint prepares
 	holds     keyHolds
 	undecided undecided
+	// lingerTime is the constant of that name, except in tests.
+	lingerTime time.Duration
 
 	lanesMu sync.RWMutex
 	lanes   map[laneKey]*lane
@@ -115,8 +118,8 @@ func newProducer(client *Client) *producer {
 	rand.Read(random[:])
 	return &producer{
 		client: client, broker: client.broker, instance: cmp.Or(binary.BigEndian.Uint64(random[:]), 1),
-		buffer: semaphore.NewWeighted(client.config.BufferBytes),
-		lanes:  map[laneKey]*lane{}, streams: map[target]*produceStream{}, open: map[ID]struct{}{},
+		buffer: semaphore.NewWeighted(client.config.BufferBytes), lingerTime: lingerTime,
+		lanes: map[laneKey]*lane{}, streams: map[target]*produceStream{}, open: map[ID]struct{}{},
 	}
 }
 
@@ -127,19 +130,10 @@ func (p *producer) send(ctx context.Context, kind kind, message outgoing) (*item
 	}
 	deadline := time.Now().Add(p.client.config.Timeout)
 	for retries := 0; ; retries++ {
-		it := &item{outgoing: message, deadline: deadline, done: make(chan struct{})}
-		shard, err := p.place(ctx, it)
+		l, it, err := p.queueMessage(ctx, kind, message, deadline)
 		if err != nil {
 			return nil, err
 		}
-		if err := p.reserve(ctx, it.cost(), deadline); err != nil {
-			return nil, err
-		}
-		l := p.lane(laneKey{it.topic, shard, kind})
-		if it.request != nil {
-			l = &lane{laneKey: l.laneKey} // A request id needs a frame of its own.
-		}
-		p.add(l, it)
 		if err = p.await(ctx, l, it); err == nil {
 			return it, nil
 		}
@@ -150,6 +144,24 @@ func (p *producer) send(ctx context.Context, kind kind, message outgoing) (*item
 			return nil, err
 		}
 	}
+}
+
+// queueMessage adds a message to its lane, and returns that lane and the item to await.
+func (p *producer) queueMessage(ctx context.Context, kind kind, message outgoing, deadline time.Time) (*lane, *item, error) {
+	it := &item{outgoing: message, deadline: deadline, done: make(chan struct{})}
+	shard, err := p.place(ctx, it)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := p.reserve(ctx, it.cost(), deadline); err != nil {
+		return nil, nil, err
+	}
+	l := p.lane(laneKey{it.topic, shard, kind})
+	if it.request != nil {
+		l = &lane{laneKey: l.laneKey} // A request id needs a frame of its own.
+	}
+	p.add(l, it)
+	return l, it, nil
 }
 
 // pauseIfStale reports whether to route messages again after an error, and otherwise returns the error to give up with.
@@ -359,7 +371,9 @@ func (p *producer) decide(ctx context.Context, half *Half, commit bool) error {
 // decideSoon stores a decision in the background, and then calls confirmed unless that is nil. After a failure, a
 // check decides instead.
 func (p *producer) decideSoon(half *Half, commit bool, confirmed func(ID)) {
-	p.queueDecision(p.backgroundDecision(half, commit, confirmed))
+	it := p.backgroundDecision(half, commit, confirmed)
+	p.undecided.add(it.done)
+	p.addLingering(p.decisionLane(it.shard()), it)
 }
 
 // confirmSoon is decideSoon for a commit with which this process has answered a check.
@@ -400,13 +414,13 @@ func (p *producer) backgroundDecision(half *Half, commit bool, confirmed func(ID
 	return it
 }
 
-// queueDecision adds a decision to its lane, and returns that lane.
+// queueDecision adds a decision to its lane, and returns that lane. Lingering decisions leave with it.
 func (p *producer) queueDecision(it *item) *lane {
 	if !it.isFromCheck {
 		p.undecided.add(it.done)
 	}
-	l := p.lane(laneKey{shard: it.shard(), kind: deciding})
-	p.add(l, it)
+	l := p.decisionLane(it.shard())
+	p.sendLingering(l, it)
 	return l
 }
 

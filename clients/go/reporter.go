@@ -16,7 +16,8 @@ import (
 const (
 	rangesMax      = 1024
 	reasonBytesMax = 1024
-	// gatherTime is how long an acknowledgement waits for those of the later messages of its run.
+	// gatherTime is how long an acknowledgement that nothing waits for may wait for later ones. Each request costs the
+	// nodes a Raft entry.
 	gatherTime = 50 * time.Millisecond
 )
 
@@ -40,6 +41,8 @@ type outcomes struct {
 	runs []*keyRun
 	// flushed are closed once these outcomes are sent.
 	flushed []chan struct{}
+	// isAwaited is set if something may wait for these outcomes, or for the next ones, which queue behind them.
+	isAwaited bool
 }
 
 // reporter sends a consumer's outcomes to one shard, and renews its leases there. Each shard has its own, so that a
@@ -48,19 +51,40 @@ type reporter struct {
 	consumer *consumer
 	shard    uint32
 	wake     chan struct{}
-	queued   outcomes // consumer.mu guards it
+	// consumer.mu guards these.
+	queued outcomes
+	sentAt time.Time
 }
 
 // addDone queues the acknowledgement of a message. The caller holds consumer.mu.
 func (r *reporter) addDone(w *work) {
 	r.queued.done = append(r.queued.done, w.leased)
 	r.queued.runs = append(r.queued.runs, w.run)
-	if len(w.run.waiting) == 0 {
-		signal(r.wake)
+	wait := time.Until(r.sentAt.Add(gatherTime)) // An idle consumer acknowledges at once.
+	if w.batch.OrderedByKey {
+		// The broker delivers more of a key only after the last acknowledgement of its run.
+		r.queued.isAwaited = true
+		wait = gatherTime
+	}
+	endsRun := w.batch.OrderedByKey && len(w.run.waiting) == 0
+	// The lease of a finished message is no longer renewed.
+	mayExpire := time.Since(w.extended) > r.consumer.options.Lease/2
+	if endsRun || mayExpire || len(r.queued.done) >= rangesMax {
+		r.sendNow()
 	} else if len(r.queued.done) == 1 {
-		time.AfterFunc(gatherTime, func() { signal(r.wake) })
+		time.AfterFunc(wait, func() { signal(r.wake) })
 	}
 }
+
+// sendNow ends the wait of the queued outcomes. The caller holds consumer.mu.
+func (r *reporter) sendNow() {
+	r.queued.isAwaited = true
+	signal(r.wake)
+}
+
+// mayLinger reports whether the leader may hold the acknowledgements for its next Raft entry. Several in one request
+// show that the shard is busy, so that entry will follow soon.
+func (o outcomes) mayLinger() bool { return len(o.done) > 1 && !o.isAwaited }
 
 // add queues any other outcome of a message. The caller holds consumer.mu.
 func (r *reporter) add(message leased, err error) {
@@ -76,7 +100,7 @@ func (r *reporter) add(message leased, err error) {
 		}
 		r.queued.failed[f] = append(r.queued.failed[f], message)
 	}
-	signal(r.wake)
+	r.sendNow()
 }
 
 // flush waits until the outcomes that are queued have been sent, or until ctx ends.
@@ -84,8 +108,8 @@ func (r *reporter) flush(ctx context.Context) {
 	flushed := make(chan struct{})
 	r.consumer.mu.Lock()
 	r.queued.flushed = append(r.queued.flushed, flushed)
+	r.sendNow()
 	r.consumer.mu.Unlock()
-	signal(r.wake)
 	select {
 	case <-flushed:
 	case <-ctx.Done():
@@ -106,6 +130,9 @@ func (r *reporter) report() {
 		k.mu.Lock()
 		queued := r.queued
 		r.queued = outcomes{}
+		if len(queued.done) > 0 {
+			r.sentAt = time.Now()
+		}
 		k.mu.Unlock()
 		err := r.acknowledge(ctx, queued)
 		mergePostponements(queued.failed)
@@ -144,7 +171,7 @@ func mergePostponements(failed map[failure][]leased) {
 func (r *reporter) acknowledge(ctx context.Context, queued outcomes) error {
 	k := r.consumer
 	lost, err := r.call(ctx, pb.Messaging_Acknowledge_FullMethodName, r.rangesOf(queued.done, true), func(ranges []*pb.LeasedRange) any {
-		return &pb.AcknowledgeRequest{ConsumerGroup: k.options.Group, Ranges: ranges}
+		return &pb.AcknowledgeRequest{ConsumerGroup: k.options.Group, Ranges: ranges, MayLinger: queued.mayLinger()}
 	})
 	if err != nil || len(lost) > 0 {
 		k.mu.Lock()

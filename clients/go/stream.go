@@ -3,6 +3,7 @@ package tallymq
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -24,6 +25,8 @@ type produceStream struct {
 	callCtx context.Context
 	// users counts the round trips on the stream. producer.mu guards it.
 	users int
+	// acceptsPiggyback is set by the stream's first reply.
+	acceptsPiggyback atomic.Bool
 
 	mu          sync.Mutex
 	correlation uint64
@@ -99,13 +102,42 @@ func (s *produceStream) serve(ctx context.Context, broker *broker, at target) er
 		if err != nil {
 			return broker.client.renewToken(callCtx, err)
 		}
-		s.mu.Lock()
-		if waiter := s.waiting[reply.Correlation]; waiter != nil {
-			waiter <- reply
-			delete(s.waiting, reply.Correlation)
+		if reply.AcceptsPiggyback {
+			s.acceptsPiggyback.Store(true)
 		}
-		s.mu.Unlock()
+		// The piggyback's reply goes first, because its wait ends with the reply to the frame that carried it.
+		if reply.Piggyback != nil {
+			s.deliver(reply.PiggybackCorrelation, &pb.ProduceReply{Reply: &pb.ProduceReply_Decide{Decide: reply.Piggyback}})
+		}
+		s.deliver(reply.Correlation, reply)
 	}
+}
+
+// expectReply returns a new correlation, which is never 0, and the channel that gets its reply.
+func (s *produceStream) expectReply() (uint64, chan *pb.ProduceReply) {
+	replied := make(chan *pb.ProduceReply, 1)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.correlation++
+	s.waiting[s.correlation] = replied
+	return s.correlation, replied
+}
+
+func (s *produceStream) deliver(correlation uint64, reply *pb.ProduceReply) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if waiter := s.waiting[correlation]; waiter != nil {
+		waiter <- reply
+		delete(s.waiting, correlation)
+	}
+}
+
+// forget ends the wait for the replies to a request.
+func (s *produceStream) forget(request *pb.ProduceRequest) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.waiting, request.Correlation)
+	delete(s.waiting, request.PiggybackCorrelation)
 }
 
 // roundTrip sends a request to a shard's leader once, and waits for the reply until the leader changes or ctx ends.
@@ -118,20 +150,15 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 	if ctx.Err() != nil {
 		return nil, notSent("The frame waited behind others until its time was up.")
 	}
-	s, replied := p.streamTo(at), make(chan *pb.ProduceReply, 1)
+	s := p.streamTo(at)
 	defer p.release(at, s)
-	s.mu.Lock()
-	s.correlation++
-	request := &pb.ProduceRequest{Correlation: s.correlation, Request: frame.Request}
-	s.waiting[request.Correlation] = replied
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		delete(s.waiting, request.Correlation)
-		s.mu.Unlock()
-	}()
-
+	correlation, replied := s.expectReply()
+	request := &pb.ProduceRequest{Correlation: correlation, Request: frame.Request}
+	defer s.forget(request)
 	size := int64(proto.Size(request))
+	carried := p.addPiggyback(s, shard, request, size)
+	defer p.endPiggyback(&carried)
+
 	p.broker.unansweredBytes.Add(size)
 	defer p.broker.unansweredBytes.Add(-size)
 	stuck := time.NewTicker(stuckAfter)
@@ -144,6 +171,8 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 		select {
 		case unsent <- request:
 			unsent = nil
+		case reply := <-carried.replied:
+			p.finishPiggyback(&carried, reply)
 		case reply := <-replied:
 			return p.screen(at, s, reply)
 		case <-s.broken:
