@@ -30,5 +30,11 @@ def build_generator(commit: str, folder: Path) -> Path:
     if not commit:
         return build_go("library/load", BUILD)
     export(commit, folder)
-    source = shutil.copytree(HERE / "library" / "load", folder / "benchmarks" / "library" / "load", dirs_exist_ok=True)
-    return build_go(str(source), folder)
+    return build_go(str(copy_generator(folder)), folder)
+
+
+def copy_generator(tree: Path) -> Path:
+    """Copy this tree's load generator into another commit's tree, without the part that needs internal code."""
+    source = shutil.copytree(HERE / "library/load", tree / "benchmarks/library/load", dirs_exist_ok=True)
+    (source / "pipelined.go").unlink()
+    return source

@@ -42,7 +42,7 @@ BALANCE_MS = 2_000
 SETTLE_S = 3.0
 """The delay after startup before nodes count as idle."""
 LONE_KINDS = ("lone", "lone-half")
-LIBRARY_KINDS = ("go-transactions", "go-publish")
+LIBRARY_KINDS = ("go-transactions", "go-pipelined", "go-pipelined-consumed", "go-publish")
 SDK_KINDS = ("transfers", "go-transfers", "callers", "handler", *LONE_KINDS, *LIBRARY_KINDS)
 """The kinds of work that stand for applications. Their topics get the default placement; all others are spread."""
 GO_FLAGS = {

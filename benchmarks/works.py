@@ -79,6 +79,7 @@ SMALL = Work("small", "transactions, 256 B, frames of 1,024", "transactions", 10
 LARGE = Work("large", "transactions, 1 KiB, frames of 256", "transactions", 256, 1024, 8, baseline=True)
 ONE = Work("one", "transactions, 1 KiB, one in flight", "transactions", baseline=True, light=True)
 GO_SMALL = Work("go-small", "Go library: transactions, 256 B, 8,192 goroutines", "go-transactions", 1, 256, 8192)
+GO_PIPELINED = Work("go-pipelined", "Go generator: transactions, 256 B, 16,384 at once", "go-pipelined", 1, 256, 16_384)
 GO_LARGE = Work("go-large", "Go library: transactions, 1 KiB, 256 goroutines", "go-transactions", in_flight=256)
 GO_PUBLISH = Work("go-publish", "Go library: publish, 1 KiB, 256 goroutines", "go-publish", in_flight=256)
 GO_PUBLISH_FLEET = Work(
@@ -111,6 +112,8 @@ WORKS: Sequence[Work] = (
     Work("simple", "transactions, 1 KiB, 256 in flight, simple API from Go, any node", "simple", in_flight=256),
     Work("simple-once", "the same with a request_id each", "simple-once", in_flight=256),
     GO_SMALL,
+    GO_PIPELINED,
+    replace(GO_PIPELINED, key="go-consumed", name=f"{GO_PIPELINED.name}, consumed", kind="go-pipelined-consumed"),
     replace(GO_SMALL, key="go-small-alone", name=f"{GO_SMALL.name}, one node", nodes=1),
     replace(GO_LARGE, key="go-large-alone", name=f"{GO_LARGE.name}, one node", nodes=1),
     Work("go-fleet", "Go library: transactions, 1 KiB, 128 clients", "go-transactions", in_flight=128, clients=128),

@@ -65,6 +65,13 @@ PARTS = {
         table=tables.libraries,
         installs=(install_programs,),
     ),
+    "relay": Part(
+        module="benchmarks.transfers.libraries",
+        options="--only go java node --relay --callers 1 16 --seconds 3 --warm-up 40",
+        quick_options=f"{QUICK_ROUND} --warm-up 0.2",
+        table=tables.relay,
+        installs=(install_programs,),
+    ),
     "clients": Part(
         module=BENCH,
         options=f"--only {','.join(tables.CLIENTS)},handler --no-baseline --seconds 3 --warm-up-s 1 --repeats 1",

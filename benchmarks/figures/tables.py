@@ -10,6 +10,9 @@ from statistics import median
 from typing import Any
 
 from benchmarks.measure import OTHERS_CORES_MAX
+from benchmarks.transfers.job import ACCOUNTS
+from benchmarks.transfers.libraries import relayed, title
+from benchmarks.transfers.pairs import Load
 from benchmarks.transfers.programs import GO, JAVA, NODE, PYTHON
 from benchmarks.transfers.topics import ONE_TOPIC
 
@@ -22,6 +25,8 @@ README_MODES = {
     "polled table": "a polled outbox table, with no broker",
 }
 CLIENTS = {
+    "go-pipelined": "the load generator, with 256 B",
+    "go-consumed": "the same, with consumers that keep up",
     "go-small": "8,192 in one Go client, with 256 B",
     "go-large": "256 in one Go client",
     "sdk": "256 in one asyncio client",
@@ -29,6 +34,8 @@ CLIENTS = {
     "simple": "256, unary gRPC to any node",
     "one": "a lone caller",
 }
+RELAY_CALLERS = (1, 16)
+RELAY_LIBRARIES = (GO, JAVA, NODE)
 PUBLISHERS = {"go-publish": "256 in one client", "go-publish-fleet": "128 clients"}
 
 # The benchmark's rows for three topics: apart, apart and advised, on one shard, and on one shard and advised.
@@ -60,6 +67,11 @@ def read_table(lines: Sequence[str]) -> list[dict[str, str]]:
 def number(cell: str) -> float:
     """Return a cell's first number, which is the median of its rounds."""
     return float(cell.split()[0].replace(",", ""))
+
+
+def rounds(cell: str) -> list[float]:
+    """Return the numbers in a cell's brackets, which are those of its rounds."""
+    return [float(each) for each in cell.partition("(")[2].removesuffix(")").split(",")]
 
 
 def rounded(value: float) -> str:
@@ -114,6 +126,20 @@ def libraries(lines: Sequence[str]) -> str:
         for row in read_table(lines)
     )
     return markdown(["library", "transfers/s", "of Python's", *parts], rows)
+
+
+def relay(lines: Sequence[str]) -> str:
+    rows = []
+    for callers, block in zip(RELAY_CALLERS, "\n".join(lines).strip().split("\n\n"), strict=True):
+        heading = title(Load(ACCOUNTS, callers))
+        found = {row["client"]: row[heading] for row in read_table(block.splitlines())}
+        for library in RELAY_LIBRARIES:
+            halves = found[library]
+            inserts = found[relayed(library)]
+            # Round by round, because the machine's speed drifts.
+            ratio = median(ours / theirs for ours, theirs in zip(rounds(inserts), rounds(halves), strict=True))
+            rows.append([library, str(callers), f"{number(halves):,.0f}", f"{number(inserts):,.0f}", f"{ratio:.1f}"])
+    return markdown(["library", "callers", "half messages, transfers/s", "the relay", "ratio"], sorted(rows))
 
 
 def topics(lines: Sequence[str]) -> str:

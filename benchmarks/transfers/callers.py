@@ -11,19 +11,22 @@ from contextlib import ExitStack
 import psycopg
 
 from benchmarks.transfers.job import ACCOUNTS, DEBIT, Job, Run
-from benchmarks.transfers.sender import ENQUEUE
+from benchmarks.transfers.sender import ENQUEUE, PUBLISH
 from tallymq import Tally
 
 
-def repeat(tally: Tally | None, run: Run, until: float, db: psycopg.Connection) -> list[float]:
-    """Make at least one transfer, and return the seconds of each. Without a client, they go to the outbox table."""
+def repeat(job: Job, tally: Tally | None, run: Run, until: float, db: psycopg.Connection) -> list[float]:
+    """Make at least one transfer, and return the seconds of each. Without a client, they go to a table."""
     taken: list[float] = []
     while (began := time.perf_counter()) < until or not taken:
         payer = random.randrange(ACCOUNTS)
         body = {"to": payer % run.payees, "number": 0}
         if tally is None:
             db.execute(DEBIT, (payer,))
-            db.execute(ENQUEUE, (json.dumps(body),))
+            if job.url:
+                db.execute(PUBLISH, (job.topic, str(body["to"]), json.dumps(body)))
+            else:
+                db.execute(ENQUEUE, (json.dumps(body),))
             db.commit()
         else:
             with tally.transaction(db) as tx:
@@ -47,8 +50,8 @@ def main() -> None:
         connections = [stack.enter_context(psycopg.connect(job.source)) for _ in range(job.shape.callers)]
         pool = stack.enter_context(ThreadPoolExecutor(job.shape.callers))
         for run in map(Run.parse, sys.stdin):
-            tally = client(run.is_independent) if job.url else None
-            call = functools.partial(repeat, tally, run, time.perf_counter() + run.seconds)
+            tally = client(run.is_independent) if job.url and job.shape.mode != "relay" else None
+            call = functools.partial(repeat, job, tally, run, time.perf_counter() + run.seconds)
             taken = [one for each in pool.map(call, connections[: run.callers]) for one in each]
             print(json.dumps(taken), flush=True)
 

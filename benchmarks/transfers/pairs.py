@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import psycopg
 
@@ -28,6 +29,13 @@ class RoomyPostgres(Postgres):
         return [*super().command(), "-c", "max_connections=500"]
 
 
+class Load(NamedTuple):
+    """The numbers of a run's payees, which are its keys, and of its callers."""
+
+    payees: int
+    callers: int
+
+
 @dataclass
 class Pair:
     """A running sender with its receiver."""
@@ -36,8 +44,8 @@ class Pair:
     sender: "subprocess.Popen[str]"
     receiver: "subprocess.Popen[str] | Program"
     """A program is started for each run. An idle receiver that polls a table would take CPU time from the others."""
-    sending_shares: dict[int, float] = field(default_factory=dict)
-    """The share of the latest run in which the sender was sending, by the number of payees."""
+    sending_shares: dict[Load, float] = field(default_factory=dict)
+    """The share of the latest run of each load in which the sender was sending."""
 
 
 def send(process: "subprocess.Popen[str]", run: Run) -> list[float]:
@@ -66,14 +74,14 @@ class Bench:
         """Start programs side by side. They are killed at the end."""
         return start_programs(self._stack, *programs)
 
-    def run(self, pair: Pair, seconds: float, payees: int, others: Mapping[str, int]) -> dict[str, float]:
+    def run(self, pair: Pair, seconds: float, load: Load, others: Mapping[str, int]) -> dict[str, float]:
         """Return the rate, and the CPU milliseconds for each transfer of each part and of the `others` (process ids).
 
         A run ends with its last credit, after about `seconds`. So that it does, a sender that outran its receiver in
         the previous run stops early.
         """
-        share = pair.sending_shares.get(payees, FIRST_SENDING_SHARE)
-        run = Run((pair.topic,), seconds * share, payees=payees)
+        share = pair.sending_shares.get(load, FIRST_SENDING_SHARE)
+        run = Run((pair.topic,), seconds * share, load.callers, load.payees)
         with self._receiving(pair) as receiver_pid:
             pids = {"sender": pair.sender.pid, "receiver": receiver_pid, "PostgreSQL": self.postgres.pid, **others}
             credited = self._credited()
@@ -84,7 +92,7 @@ class Bench:
             sender.wait_for_credits(self.job)
             taken_s = time.perf_counter() - began
             after = self._cpu_s(pids)
-        pair.sending_shares[payees] = sending_s / taken_s
+        pair.sending_shares[load] = sending_s / taken_s
         count = self._credited() - credited
         return {RATE: count / taken_s} | {part: 1000 * (after[part] - before[part]) / count for part in after}
 

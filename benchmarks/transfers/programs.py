@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from benchmarks.compiled import BUILD, HERE, build_go
+from benchmarks.compiled import BUILD, HERE, build_go, copy_generator
 from benchmarks.measure import module
 from benchmarks.transfers.job import Job
 from benchmarks.transfers.sender import GO_WORKERS
@@ -89,7 +89,7 @@ class Programs:
         if not is_ordered:
             # This replaces the example's list, which declares its topic as key-ordered.
             both.append(f"--tallymq.topics[0].name={job.topic}")
-        sending = [*both, f"--tallymq.service={job.topic}-send"]
+        sending = [*both, f"--tallymq.service={job.topic}-send", f"--tallymq.mode={job.shape.mode}"]
         receiving = [*both, f"--tallymq.service={job.topic}-receive", "--spring.profiles.active=receive"]
         return spring_pair(self._build_java(), main, job, sending, receiving)
 
@@ -111,23 +111,23 @@ class Programs:
 
     def _go(self, job: Job) -> tuple[Program, Program]:
         command = [str(self._build_go()), f"-address={addresses(job)}", f"-topic={job.topic}"]
+        sending = "enqueue" if job.shape.mode == "relay" else "debit"
         return (
-            Program([*command, f"-database={job.source}", f"-in-flight={job.shape.callers}", "debit"]),
+            Program([*command, f"-database={job.source}", f"-in-flight={job.shape.callers}", sending]),
             Program([*command, f"-database={job.target}", f"-in-flight={GO_WORKERS}", "credit"]),
         )
 
     def _node(self, job: Job) -> tuple[Program, Program]:
         command = self._build_node()
         pool_size = str(job.shape.callers + SPARE_CONNECTIONS)
+        sending = ["send", addresses(job), job.topic, job.source, pool_size, job.shape.mode]
         return (
-            Program([*command, "send", addresses(job), job.topic, job.source, pool_size], reports_start=True),
+            Program([*command, *sending], reports_start=True),
             Program([*command, "receive", addresses(job), job.topic, job.target, pool_size], reports_start=True),
         )
 
     def _build_go(self) -> Path:
-        source = self._root / "benchmarks/library/load"
-        if self._commit:
-            shutil.copytree(HERE / "library/load", source, dirs_exist_ok=True)
+        source = copy_generator(self._root) if self._commit else HERE / "library/load"
         return build_go(str(source), self._output)
 
     def _build_java(self) -> str:

@@ -203,12 +203,12 @@ def old_snapshot(job: Job) -> Iterator[None]:
 
 
 @contextmanager
-def relay(job: Job) -> Iterator[dict[str, int]]:
+def relay(job: Job, *options: str) -> Iterator[dict[str, int]]:
     """Run `tallymq relay` if the job asks for it, and yield its process id by name."""
     if not job.url or job.shape.mode != "relay":
         yield {}
         return
-    command = [sys.executable, "-m", "tallymq.cli", "--server", job.url, "relay", job.source]
+    command = [sys.executable, "-m", "tallymq.cli", "--server", job.url, "relay", job.source, *options]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:
             yield {"relay": process.pid}

@@ -16,6 +16,7 @@ NEEDS = {
     "transfers": ["postgres"],
     "paced": ["postgres"],
     "libraries": ["postgres", "go", "java", "npm"],
+    "relay": ["postgres", "go", "java", "npm"],
     "clients": ["go"],
     "topics": ["postgres", "go", "java", "npm"],
     "keys": ["postgres", "go", "java", "npm", "root"],
@@ -70,6 +71,19 @@ def test_a_failed_part_stops_and_erases_no_other(figures, monkeypatch, tmp_path:
         "failover": None,
         "nats": "its programs could not be installed",
     }
+
+
+def test_the_relay_is_compared_with_half_messages_round_by_round() -> None:
+    lines = []
+    for heading in ("transfers/s from 1", "transfers/s"):
+        lines += [f"| client | {heading} |", "| --- | --- |"]
+        for library in tables.RELAY_LIBRARIES:
+            lines += [f"| {library} | 200 (100, 200, 400) |", f"| {library}, relay | 1000 (1000, 400, 1200) |"]
+        lines.append("")
+
+    printed = tables.relay(lines).splitlines()
+
+    assert printed[2:4] == ["| Go | 1 | 200 | 1,000 | 3.0 |", "| Go | 16 | 200 | 1,000 | 3.0 |"]
 
 
 def test_the_leaders_limit_comes_from_the_busiest_node_of_each_round() -> None:

@@ -1,13 +1,20 @@
 """`make bench` from its command line to its JSON, briefly, with every kind of load generator."""
 
+import argparse
 import json
 import os
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from benchmarks.compiled import BUILD
+from benchmarks.library import messages
+from benchmarks.works import GO_PIPELINED
+from tallymq import Tally
+from tests.support.nodes import Cluster
 from tests.support.releases import FIRST_RELEASE
 from tests.support.toolchains import go
 
@@ -80,6 +87,27 @@ def test_the_go_library_is_measured(tmp_path: Path) -> None:
     assert "-race=true" not in go(ROOT, "version", "-m", "build/bench/load")
     for row in rows:
         assert min(row["facts"][name] for name in ("client's peak MB", "nodes CPU us")) > 0
+
+
+@pytest.mark.needs_go
+def test_the_generator_passes_its_check_with_and_without_consumers(tmp_path: Path) -> None:
+    rows = bench(tmp_path, "--only", "go-pipelined,go-consumed", "--no-baseline")
+    assert [row["operations_per_s"] > 0 for row in rows] == [True, True]
+
+
+@pytest.mark.needs_go
+def test_the_generator_fails_if_the_topic_has_a_wrong_message(cluster: Cluster, capfd: pytest.CaptureFixture) -> None:
+    cluster.create_topic("spoiled", queue_count=1)
+    rolled_back = 63
+    with Tally(cluster.url) as tally:
+        tally.publish("spoiled", rolled_back.to_bytes(8))
+    work = replace(GO_PIPELINED, body_bytes=8, in_flight=512)
+    options = argparse.Namespace(seconds=0.1, warm_up_s=0.1, build=BUILD)
+
+    with pytest.raises(RuntimeError, match="the load generator ended with 1"):
+        messages.measure(cluster, work, "spoiled", options)
+
+    assert "transaction 63 was rolled back" in capfd.readouterr().err
 
 
 @pytest.mark.needs_postgres

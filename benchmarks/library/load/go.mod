@@ -1,4 +1,5 @@
-module tallymq.example/bench/load
+// The path lies below the library's, so that the program may import its internal load generator.
+module tallymq.example/tallymq/benchmarks/load
 
 go 1.25.0
 

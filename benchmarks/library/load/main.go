@@ -1,8 +1,10 @@
-// Load is the load generator of the Go library's benchmarks. It uses only the library's public API.
+// Load is the load generator of the Go library's benchmarks. Except in pipelined.go, it uses only the library's
+// public API.
 //
-// The kinds "transactions", "publish" and "jetstream" print "begin" and "end" around the measurement window, and then
-// one line of JSON, like benchmarks/load.py. The kinds "debit" and "credit" are the two applications of
-// benchmarks/transfers, "fleet" has the clients of benchmarks/fleet, and "scale-out" those of benchmarks/scale_out.py.
+// The kinds "transactions", "pipelined", "pipelined-consumed", "publish" and "jetstream" print "begin" and "end" around
+// the measurement window, and then one line of JSON, like benchmarks/load.py. The kinds "debit" or "enqueue", and
+// "credit" are the two applications of benchmarks/transfers. "fleet" has the clients of benchmarks/fleet, and
+// "scale-out" those of benchmarks/scale_out.py.
 package main
 
 import (
@@ -12,6 +14,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -30,7 +33,7 @@ var (
 	address   = flag.String("address", "127.0.0.1:7070", "the servers, as host:port, separated by commas")
 	topic     = flag.String("topic", "bench", "the name of the topic or stream")
 	database  = flag.String("database", "", "the URL of the database to debit or credit")
-	inFlight  = flag.Int("in-flight", 256, "the number of goroutines, each with one operation at a time")
+	inFlight  = flag.Int("in-flight", 256, "the number of operations at a time")
 	clients   = flag.Int("clients", 1, "the number of clients, each with its own connections")
 	bodyBytes = flag.Int("body-bytes", 1024, "the size of a body")
 	measured  = flag.Duration("measure", 8*time.Second, "the measured time")
@@ -41,15 +44,16 @@ var (
 // operation is one unit of work. It returns once the servers have stored its result.
 type operation func(context.Context) error
 
+var kinds = map[string]func(context.Context) error{
+	"transactions": transactions, "publish": publish, "jetstream": publishToJetStream,
+	"debit": debit, "enqueue": enqueue, "credit": credit, "fleet": fleet, "scale-out": scaleOut,
+}
+
 func main() {
 	flag.Parse()
-	kinds := map[string]func(context.Context) error{
-		"transactions": transactions, "publish": publish, "jetstream": publishToJetStream,
-		"debit": debit, "credit": credit, "fleet": fleet, "scale-out": scaleOut,
-	}
 	run := kinds[flag.Arg(0)]
 	if run == nil {
-		log.Fatal("usage: load [FLAGS] transactions | publish | jetstream | debit | credit | fleet | scale-out")
+		log.Fatal("usage: load [FLAGS] ", strings.Join(slices.Sorted(maps.Keys(kinds)), " | "))
 	}
 	if err := run(context.Background()); err != nil {
 		log.Fatal(err)
@@ -101,21 +105,26 @@ func measureClients(ctx context.Context, send func(context.Context, *tallymq.Cli
 	return measure(ctx, works)
 }
 
-// measure connects, warms up, measures, and prints the summary.
+// measure is measureBy with a goroutine for each operation in flight.
 func measure(ctx context.Context, works []operation) error {
+	return measureBy(ctx, *inFlight, 1, works...)
+}
+
+// measureBy connects, warms up, measures, and prints the summary. Each call of a work counts as so many operations.
+func measureBy(ctx context.Context, goroutines, operations int, works ...operation) error {
 	started := time.Now()
-	first, err := offer(ctx, 0, works...)
+	first, err := offer(ctx, goroutines, 0, works...)
 	if err != nil {
 		return err
 	}
 	connecting := time.Since(started)
-	early, err := offer(ctx, *warmUp, works...)
+	early, err := offer(ctx, goroutines, *warmUp, works...)
 	if err != nil {
 		return err
 	}
 	fmt.Println("begin")
 	cpuBefore, began := cpuTime(), time.Now()
-	latencies, err := offer(ctx, *measured, works...)
+	latencies, err := offer(ctx, goroutines, *measured, works...)
 	if err != nil {
 		return err
 	}
@@ -123,7 +132,7 @@ func measure(ctx context.Context, works []operation) error {
 	fmt.Println("end")
 	counts := map[int64]int64{}
 	for _, latency := range latencies {
-		counts[(latency+latencyStep-1).Truncate(latencyStep).Microseconds()]++
+		counts[(latency + latencyStep - 1).Truncate(latencyStep).Microseconds()] += int64(operations)
 	}
 	var histogram [][2]int64
 	for latency, count := range counts {
@@ -134,24 +143,20 @@ func measure(ctx context.Context, works []operation) error {
 		return err
 	}
 	return json.NewEncoder(os.Stdout).Encode(map[string]any{
-		"operations":   len(latencies),
-		"body_bytes":   len(latencies) * *bodyBytes,
+		"operations":   operations * len(latencies),
+		"body_bytes":   operations * len(latencies) * *bodyBytes,
 		"seconds":      took.Seconds(),
 		"client_cpu_s": cpu.Seconds(),
 		"latencies_us": histogram,
 		"details": map[string]any{
-			"sent": len(first) + len(early) + len(latencies), "client's peak MB": peak,
+			"sent": operations * (len(first) + len(early) + len(latencies)), "client's peak MB": peak,
 			"seconds to connect": connecting.Seconds(),
 		},
 	})
 }
 
-func offer(ctx context.Context, lasting time.Duration, works ...operation) ([]time.Duration, error) {
-	return offerFrom(ctx, *inFlight, lasting, works...)
-}
-
-// offerFrom repeats one of the works on each goroutine, at least once, until the time is up. It returns each latency.
-func offerFrom(ctx context.Context, goroutines int, lasting time.Duration, works ...operation) ([]time.Duration, error) {
+// offer repeats one of the works on each goroutine, at least once, until the time is up. It returns each latency.
+func offer(ctx context.Context, goroutines int, lasting time.Duration, works ...operation) ([]time.Duration, error) {
 	end := time.Now().Add(lasting)
 	latencies := make([][]time.Duration, goroutines)
 	var callers errgroup.Group

@@ -37,7 +37,7 @@ type run struct {
 }
 
 // withStore calls use with a store whose pool has a connection for each goroutine, and one for the store's own work.
-func withStore(ctx context.Context, options tallymq.Config, use func(*tallypgx.Store) error) error {
+func withStore(ctx context.Context, options tallymq.Config, use func(*tallypgx.Store, *pgxpool.Pool) error) error {
 	config, err := pgxpool.ParseConfig(*database)
 	if err != nil {
 		return err
@@ -58,26 +58,60 @@ func withStore(ctx context.Context, options tallymq.Config, use func(*tallypgx.S
 	if err != nil {
 		return err
 	}
-	return use(store)
+	return use(store, pool)
 }
 
-// debit reads a run from each line of stdin, and answers with the seconds that each transfer took, as JSON.
+// transactor commits a debit together with its messages.
+type transactor func(ctx context.Context, debit func(pgx.Tx) error, messages []tallymq.Message) error
+
+// debit sends transfers with half messages.
 func debit(ctx context.Context) error {
 	options := tallymq.Config{Service: *topic + "-send"}
-	return withStore(ctx, options, func(usual *tallypgx.Store) error {
+	return withStore(ctx, options, func(usual *tallypgx.Store, _ *pgxpool.Pool) error {
 		// By name, because this program is also built with libraries that lack the option.
 		option := reflect.ValueOf(&options).Elem().FieldByName("IndependentHalves")
 		if !option.IsValid() {
-			return serveRuns(ctx, usual, nil)
+			return serveRuns(ctx, withHalves(usual), nil)
 		}
 		option.SetBool(true)
-		return withStore(ctx, options, func(independent *tallypgx.Store) error {
-			return serveRuns(ctx, usual, independent)
+		return withStore(ctx, options, func(independent *tallypgx.Store, _ *pgxpool.Pool) error {
+			return serveRuns(ctx, withHalves(usual), withHalves(independent))
 		})
 	})
 }
 
-func serveRuns(ctx context.Context, usual, independent *tallypgx.Store) error {
+func withHalves(store *tallypgx.Store) transactor {
+	return func(ctx context.Context, debit func(pgx.Tx) error, messages []tallymq.Message) error {
+		return store.Transact(ctx, func(tx pgx.Tx, out *tallymq.Out) error {
+			if err := debit(tx); err != nil {
+				return err
+			}
+			for _, message := range messages {
+				if err := out.Publish(message); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+}
+
+// enqueue sends transfers through `tallymq relay --group relayed`.
+func enqueue(ctx context.Context) error {
+	return withStore(ctx, tallymq.Config{Service: "relayed"}, func(store *tallypgx.Store, pool *pgxpool.Pool) error {
+		return serveRuns(ctx, func(ctx context.Context, debit func(pgx.Tx) error, messages []tallymq.Message) error {
+			return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
+				if err := debit(tx); err != nil {
+					return err
+				}
+				return store.Enqueue(ctx, tx, messages...)
+			})
+		}, nil)
+	})
+}
+
+// serveRuns reads a run from each line of stdin, and answers with the seconds that each transfer took, as JSON.
+func serveRuns(ctx context.Context, usual, independent transactor) error {
 	for {
 		var r run
 		if _, err := fmt.Scanln(&r.seconds, &r.callers, &r.payees, &r.isIndependent, &r.topics); errors.Is(err, io.EOF) {
@@ -85,15 +119,15 @@ func serveRuns(ctx context.Context, usual, independent *tallypgx.Store) error {
 		} else if err != nil {
 			return err
 		}
-		store := usual
+		commit := usual
 		if r.isIndependent {
-			store = independent
+			commit = independent
 		}
-		if store == nil {
-			return errors.New("this library has no option IndependentHalves")
+		if commit == nil {
+			return errors.New("this sender has no option IndependentHalves")
 		}
-		work := func(ctx context.Context) error { return send(ctx, store, r) }
-		latencies, err := offerFrom(ctx, r.callers, time.Duration(r.seconds*float64(time.Second)), work)
+		work := func(ctx context.Context) error { return send(ctx, commit, r) }
+		latencies, err := offer(ctx, r.callers, time.Duration(r.seconds*float64(time.Second)), work)
 		if err != nil {
 			return err
 		}
@@ -107,24 +141,21 @@ func serveRuns(ctx context.Context, usual, independent *tallypgx.Store) error {
 	}
 }
 
-func send(ctx context.Context, store *tallypgx.Store, r run) error {
+func send(ctx context.Context, commit transactor, r run) error {
 	payer := rand.N(accounts)
 	payee := payer % r.payees
 	body, err := json.Marshal(transfer{To: payee})
 	if err != nil {
 		return err
 	}
-	return store.Transact(ctx, func(tx pgx.Tx, out *tallymq.Out) error {
-		if _, err := tx.Exec(ctx, "UPDATE account SET balance = balance - 1 WHERE id = $1", payer); err != nil {
-			return err
-		}
-		for name := range strings.SplitSeq(r.topics, ",") {
-			if err := out.Publish(tallymq.Message{Topic: name, Key: strconv.Itoa(payee), Body: body}); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	var messages []tallymq.Message
+	for name := range strings.SplitSeq(r.topics, ",") {
+		messages = append(messages, tallymq.Message{Topic: name, Key: strconv.Itoa(payee), Body: body})
+	}
+	return commit(ctx, func(tx pgx.Tx) error {
+		_, err := tx.Exec(ctx, "UPDATE account SET balance = balance - 1 WHERE id = $1", payer)
+		return err
+	}, messages)
 }
 
 // credit applies transfers until stdin is closed.
@@ -134,7 +165,7 @@ func credit(ctx context.Context) error {
 		defer stop()
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	}()
-	return withStore(ctx, tallymq.Config{Service: "target"}, func(store *tallypgx.Store) error {
+	return withStore(ctx, tallymq.Config{Service: "target"}, func(store *tallypgx.Store, _ *pgxpool.Pool) error {
 		store.Handle(*topic, tallymq.HandlerOptions{Workers: *inFlight}, receive)
 		return store.Run(running)
 	})

@@ -1,4 +1,5 @@
-// The sender or the receiver of benchmarks/transfers. Arguments: send or receive, NODES, TOPIC, DATABASE_URL, POOL_SIZE.
+// The sender or the receiver of benchmarks/transfers. Arguments: send or receive, NODES, TOPIC, DATABASE_URL, POOL_SIZE,
+// and a sender's MODE.
 // Each line of a sender's stdin is a Run of job.py, and is answered with the seconds that each transaction took.
 import { createInterface } from "node:readline";
 import { Pool } from "pg";
@@ -14,9 +15,10 @@ interface Run {
 }
 
 const ACCOUNTS = 10_000;
-const [role = "", nodes = "", name = "", connectionString, poolSize] = process.argv.slice(2);
+const [role = "", nodes = "", name = "", connectionString, poolSize, sending] = process.argv.slice(2);
 const database = pgAdapter(new Pool({ connectionString, max: Number(poolSize), idleTimeoutMillis: 0 }));
-const tally = new Tally({ service: `${name}-${role}`, nodes: nodes.split(","), database });
+const mode = sending === "relay" ? "relay" : "half";
+const tally = new Tally({ service: `${name}-${role}`, nodes: nodes.split(","), database, mode });
 
 async function transfer(run: Run): Promise<void> {
   const payer = Math.floor(Math.random() * ACCOUNTS);
