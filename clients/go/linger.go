@@ -7,8 +7,12 @@ import (
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
-// lingerTime is the longest that a decision waits for a frame of messages.
-const lingerTime = 2 * time.Millisecond
+const (
+	// lingerTime is how long a decision waits for a frame of messages.
+	lingerTime = 2 * time.Millisecond
+	// lingersMax is how often it waits for so long while messages are queued, since their frame is certain to follow.
+	lingersMax = 10
+)
 
 // linger has the background decisions of a shard that wait to be piggybacked on its next frame of messages, so that
 // both share one group commit. lane.mu guards it.
@@ -19,6 +23,7 @@ type linger struct {
 	expectsFrame bool
 	decisions    []*item
 	timer        *time.Timer
+	expiries     int
 }
 
 // decisionLane returns the lane of a shard's decisions.
@@ -36,9 +41,43 @@ func (p *producer) addLingering(l *lane, it *item) {
 	}
 	if len(l.linger.decisions) == 0 {
 		p.busy.Add(1)
-		l.linger.timer = time.AfterFunc(p.lingerTime, func() { p.sendLingering(l) })
+		l.linger.timer = time.AfterFunc(p.lingerTime, func() { p.expireLinger(l) })
 	}
 	l.linger.decisions = append(l.linger.decisions, it)
+}
+
+// expireLinger sends the lingering decisions, unless they can wait for queued messages.
+func (p *producer) expireLinger(l *lane) {
+	isFrameCertain := p.hasQueuedMessages(l.shard)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.linger.decisions) == 0 {
+		return // A frame has just taken them.
+	}
+	l.linger.expiries++
+	if isFrameCertain && l.linger.expiries < lingersMax {
+		l.linger.timer.Reset(p.lingerTime)
+	} else {
+		p.stopLingering(l)
+	}
+}
+
+// hasQueuedMessages reports whether messages for a shard wait for their frame.
+func (p *producer) hasQueuedMessages(shard uint32) bool {
+	p.lanesMu.RLock()
+	defer p.lanesMu.RUnlock()
+	for key, l := range p.lanes {
+		if key.shard == shard && key.kind != deciding && l.hasPending() {
+			return true
+		}
+	}
+	return false
+}
+
+func (l *lane) hasPending() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.pending) > 0
 }
 
 // sendLingering sends a lane's lingering decisions without a frame of messages, and with them any further decisions.

@@ -77,10 +77,14 @@ func next[T any](r *lingerRig, from chan T) (value T) {
 
 // sendMessages starts a frame of messages, and returns the next request that arrives.
 func (r *lingerRig) sendMessages() *pb.ProduceRequest {
+	r.addMessage()
+	return next(r, r.requests)
+}
+
+func (r *lingerRig) addMessage() {
 	it := &item{deadline: time.Now().Add(time.Minute), done: make(chan struct{})}
 	equal(r.t, r.reserve(r.ctx, it.cost(), it.deadline), nil)
 	r.add(r.lane(laneKey{kind: publishing}), it)
-	return next(r, r.requests)
 }
 
 // half returns a half message that needs an element of its own in a request.
@@ -163,6 +167,29 @@ func TestAfterALingerInVainDecisionsLeaveAtOnce(t *testing.T) {
 	r.lingerTime = time.Hour
 	r.commitSoon(3)
 	r.expectDecisions(1)
+}
+
+func TestADecisionLingersLongerOnlyWhileMessagesAreQueued(t *testing.T) {
+	for _, c := range []struct {
+		isQueued bool
+		expiries int
+	}{{false, 1}, {true, lingersMax}} {
+		t.Run("", func(t *testing.T) {
+			r := newLingerRig(t)
+			r.becomeBusy()
+			r.sendMessages()
+			r.commitSoon(2)
+			if c.isQueued {
+				r.addMessage()
+			}
+			l := r.decisionLane(0)
+			for range c.expiries {
+				equal(t, len(l.linger.decisions), 1)
+				r.expireLinger(l)
+			}
+			equal(t, len(next(r, r.requests).GetDecide().GetDecisions()), 1)
+		})
+	}
 }
 
 func TestAnExplicitDecisionEndsTheLinger(t *testing.T) {
