@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import heapq
+import math
 import threading
 from collections.abc import Iterator
 from itertools import islice
+from typing import NamedTuple, cast
 
 import click
 
 from tallymq._base.formats import plain_text
 from tallymq.admin import Queue
+from tallymq.admin._extended import RECORDS_MAX
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
@@ -19,6 +22,15 @@ from tallymq.cli.record import delivery_items, show_body
 
 FOLLOW_PAUSE_S = 0.3
 """Polling interval; one small request covers all queues."""
+
+
+class _Line(NamedTuple):
+    """A message as it is printed. Lines sort in the order in which their messages became visible."""
+
+    visible_time: str
+    queue: int
+    offset: int
+    text: str
 
 
 class Tail:
@@ -30,7 +42,9 @@ class Tail:
         self.queue = queue
         self._first_count = 0
         """The number of queues at the start. Those that are added later are read from their beginning."""
-        self.next_offsets = {place.queue: place.next_offset for place in self._queues()}
+        places = self._queues()
+        self._first_offsets = {place.queue: place.first_offset for place in places}
+        self.next_offsets = {place.queue: place.next_offset for place in places}
 
     def _queues(self) -> list[Queue]:
         found = self.run.reader.describe_topic(self.topic)
@@ -41,13 +55,49 @@ class Tail:
         return [place for place in found.queues if self.queue in (None, place.queue)]
 
     def show_last(self, count: int) -> None:
-        """Print the last `count` messages over all queues, in the order in which they became visible."""
+        """Print the last `count` messages over all queues, in the order in which they became visible.
+
+        It reads an equal share of each queue, and then goes further back where that may still find a newer message.
+        """
         if not count:
             return
-        items = [item for queue in list(self.next_offsets) for item in self._read_end(queue, count)]
-        items.sort(key=lambda item: (str(item["visible_time"]), str(item["queue"])))
-        for item in items[-count:]:
-            self._print(item)
+        # A heap of at most `count` lines.
+        newest: list[_Line] = []
+        # For each queue that may have more: the offset from which it was read, and its oldest line so far.
+        starts: dict[int, tuple[int, _Line]] = {}
+
+        def keep(items: Iterator[Item]) -> tuple[int, _Line | None]:
+            """Offer the messages of one queue to the heap. Return their count, and the first."""
+            seen = 0
+            first = None
+            for item in items:
+                line = self._line(item)
+                (heapq.heappush if len(newest) < count else heapq.heappushpop)(newest, line)
+                seen += 1
+                first = first or line
+            return seen, first
+
+        share = min(count, max(math.ceil(count / max(len(self.next_offsets), 1)), RECORDS_MAX))
+        for queue in list(self.next_offsets):
+            seen, oldest = keep(self._read_end(queue, share))
+            if oldest is not None and share <= seen < count:
+                starts[queue] = oldest.offset, oldest
+        step = RECORDS_MAX
+        while starts:
+            # The queue that was read the least far back in time gains the most.
+            queue = max(starts, key=lambda queue: starts[queue][1])
+            end, oldest = starts.pop(queue)
+            if len(newest) == count and oldest <= newest[0]:
+                break
+            start = max(end - step, self._first_offsets[queue])
+            seen, first = keep(self._read_between(queue, start, end))
+            # Redriven messages have offsets but are not shown, and there may be millions in a row.
+            step = RECORDS_MAX if seen else 2 * step
+            if start > self._first_offsets[queue]:
+                starts[queue] = start, first or oldest
+        for line in sorted(newest):
+            self.run.printer.text(line.text + "\n")
+        self.run.printer.flush()
 
     def show_since(self, since_ms: int, key: str = "", limit: int | None = None) -> int:
         """Print the messages that became visible from a time on, or those with a key. Return how many."""
@@ -99,6 +149,15 @@ class Tail:
                 return
             items, self.next_offsets[queue] = self._page(queue, count, offset=self.next_offsets[queue])
 
+    def _read_between(self, queue: int, offset: int, end: int) -> Iterator[Item]:
+        """Yield the messages below the offset `end`, without moving the queue's position."""
+        while offset < end:
+            items, next_offset = self._page(queue, end - offset, offset=offset)
+            yield from (item for item in items if cast("int", item["offset"]) < end)
+            if next_offset <= offset:
+                return
+            offset = next_offset
+
     def _read(self, queue: int, offset: int, end: int) -> Iterator[Item]:
         while offset < end:
             items, next_offset = self._page(queue, end - offset, offset=offset)
@@ -113,7 +172,14 @@ class Tail:
         reply = self.run.reader.read_queue(self.topic, queue, count, offset, from_end)
         return [item for delivery in reply.deliveries for item in delivery_items(delivery)], reply.next_offset
 
+    def _line(self, item: Item) -> _Line:
+        text = self.run.printer.entry_line(item, self._text(item))
+        return _Line(str(item["visible_time"]), cast("int", item["queue"]), cast("int", item["offset"]), text)
+
     def _print(self, item: Item) -> None:
+        self.run.printer.entry(item, self._text(item))
+
+    def _text(self, item: Item) -> str:
         key = item["key"] if item["key"] is not None else "<not text>"
         place = f"{item['visible_time'] or '-'}  {item['topic']}/{item['queue']}@{item['offset']}"
-        self.run.printer.entry(item, f"{place}  {plain_text(str(key)) or '-'}  {show_body(item)}")
+        return f"{place}  {plain_text(str(key)) or '-'}  {show_body(item)}"
