@@ -11,7 +11,7 @@ import contextlib
 import logging
 import secrets
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -63,8 +63,18 @@ class Skipped(Exception):
 class Pruner:
     """One pass over the rows of a group and topic. Its methods raise TallyError and Skipped."""
 
-    def __init__(self, call: Call, database: OwnConnection, group: str, topic: str, keep_ms: int) -> None:
+    def __init__(
+        self,
+        call: Call,
+        database: OwnConnection,
+        group: str,
+        topic: str,
+        keep_ms: int,
+        progress: Callable[[int], object] = lambda _: None,
+    ) -> None:
+        """`progress` gets the number of rows in each batch."""
         self._call, self._database, self._keep_ms = call, database, keep_ms
+        self._progress = progress
         self._group, self._topic = group, topic
         self._owner = secrets.token_hex(16)
         self._renewed_s = 0.0
@@ -184,6 +194,8 @@ class Pruner:
         other = Bound(min(bound.before_ms for bound in self.bounds.values()), 0, 0)
         allowed_s = time.monotonic() + pruning.GRACE_S
         while True:
+            # A wait, or many rows that stay, may come before the next deletion.
+            self._progress(0)
             rows, after = await self._old_rows(after, latest_ms)
             rows = [
                 row
@@ -193,7 +205,7 @@ class Pruner:
                 and (row.queue, row.offset) not in self._kept_places
             ]
             if dry_run:
-                self.deleted += len(rows)
+                self._add(len(rows))
             else:
                 for start in range(0, len(rows), IDS_MAX):
                     await asyncio.sleep(allowed_s - time.monotonic())
@@ -203,13 +215,17 @@ class Pruner:
             if not after:
                 return
 
+    def _add(self, rows: int) -> None:
+        self.deleted += rows
+        self._progress(rows)
+
     async def _old_rows(self, after: str, before_ms: int) -> tuple[list[pruning.Row], str]:
         return await self._database.run(lambda _dialect: pruning.old_rows(self._group, self._topic, after, before_ms))
 
     async def _delete(self, rows: list[pruning.Row]) -> float:
         """Delete a batch, and return when the next may begin: handlers get the database for at least as long."""
         began_s = time.monotonic()
-        self.deleted += await self._database.run(lambda dialect: pruning.delete(dialect, self._group, rows))
+        self._add(await self._database.run(lambda dialect: pruning.delete(dialect, self._group, rows)))
         return 2 * time.monotonic() - began_s
 
     async def _prune_sagas(self, *, dry_run: bool) -> None:
@@ -233,11 +249,11 @@ class Pruner:
 
     async def _remove(self, rows: sagas.OldRows, *, dry_run: bool) -> None:
         if dry_run:
-            self.deleted += await self._database.run(rows.count)
+            self._add(await self._database.run(rows.count))
             return
         began_s = time.monotonic()
         while deleted := await self._database.run(rows.delete_page):
-            self.deleted += deleted
+            self._add(deleted)
             await asyncio.sleep(time.monotonic() - began_s)
             if (began_s := time.monotonic()) >= self._renewed_s + RENEW_S:
                 await self._take_lease(0)

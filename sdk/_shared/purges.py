@@ -11,6 +11,8 @@ from tallymq._base.formats import counted
 from tallymq.proto import admin_pb2 as pb
 
 Call = Callable[[pb.PurgeTopicRequest], Awaitable[pb.PurgeTopicReply]]
+Progress = Callable[[int], object]
+"""Gets the number of messages so far, after each call."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,8 +53,11 @@ class PurgePlan(NamedTuple):
     requests: list[pb.PurgeTopicRequest]
 
 
-async def plan_purge(call: Call, topic: pb.Topic, before_ms: int, since_ms: int, *, delayed: bool) -> PurgePlan:
+async def plan_purge(
+    call: Call, topic: pb.Topic, before_ms: int, since_ms: int, *, delayed: bool, progress: Progress = lambda _: None
+) -> PurgePlan:
     """Count what a purge would remove. A time of 0 selects all messages."""
+    counted_messages = 0
     replies: list[pb.PurgeTopicReply] = []
     requests = []
     for queue in range(len(topic.queue_shards)):
@@ -64,7 +69,11 @@ async def plan_purge(call: Call, topic: pb.Topic, before_ms: int, since_ms: int,
             before_time_ms=before_ms,
             since_time_ms=since_ms,
         )
-        parts = [reply async for reply in purge_parts(call, request)]
+        parts = []
+        async for reply in purge_parts(call, request):
+            parts.append(reply)
+            counted_messages += reply.messages
+            progress(counted_messages)
         replies += parts
         if any(part.messages for part in parts):
             request.dry_run = False

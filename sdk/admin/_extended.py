@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
@@ -12,12 +12,13 @@ from tallymq._base.dead_letters import Walk
 from tallymq._shared.cluster.lag import lag_item
 from tallymq._shared.cluster.survey import Survey
 from tallymq._shared.message_search.search import Query, Search
-from tallymq._shared.purges import PurgePlan, TopicPurge
+from tallymq._shared.purges import Progress, PurgePlan, TopicPurge
 from tallymq.admin._calls import operation
 from tallymq.admin._nodes import PAGE
 from tallymq.admin._publishing import STORED_ONCE_S, Publisher
 from tallymq.admin._reading import read
 from tallymq.admin.cluster import HistorySample
+from tallymq.admin.inboxes import InboxPruning, PruningChoice, TablePruning
 from tallymq.admin.operations import Admin
 from tallymq.admin.results import GroupReset, GroupStatus, group_status_of
 from tallymq.admin.traces import TracedMessage
@@ -60,15 +61,28 @@ class ExtendedAdmin(Admin):
 
     @operation
     async def plan_purge(
-        self, topic: str, before: datetime | None, since: datetime | None, *, delayed: bool
+        self,
+        topic: str,
+        before: datetime | None,
+        since: datetime | None,
+        *,
+        delayed: bool,
+        progress: Progress = lambda _: None,
     ) -> PurgePlan:
         """The first half of `purge_topic`, which only counts."""
-        return await self._plan_purge(topic, before, since, None, delayed=delayed)
+        return await self._plan_purge(topic, before, since, None, delayed=delayed, progress=progress)
 
     @operation
-    async def carry_out_purge(self, plan: PurgePlan, progress: Callable[[int], object]) -> TopicPurge:
+    async def carry_out_purge(self, plan: PurgePlan, progress: Progress) -> TopicPurge:
         """The second half of `purge_topic`."""
         return await self._purge(plan, progress, None)
+
+    @operation
+    async def prune(
+        self, database: object, choice: PruningChoice, *, all_tables: bool
+    ) -> list[InboxPruning] | list[TablePruning]:
+        """Like `prune_inbox`, or with `all_tables` like `prune_tables`. It can tell its progress."""
+        return await (self._prune_tables if all_tables else self._prune_inbox)(database, choice, None)
 
     @operation
     async def skip_as_planned(self, group: str, plan: GroupReset, queue: int | None, operator: str) -> GroupReset:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from dataclasses import asdict
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from google.protobuf.message import Message as Protobuf
 
@@ -176,6 +176,16 @@ class TablePruning:
     skipped: str | None = None
 
 
+class PruningChoice(NamedTuple):
+    """The arguments of `prune_inbox`. `progress` gets the number of rows in each batch."""
+
+    keep: Duration
+    group: str | None
+    topic: str | None
+    dry_run: bool
+    progress: Callable[[int], object] = lambda _: None
+
+
 class InboxOperations(Caller):
     """The part of `Operations` that reads and cleans inboxes. It imports the database code on use."""
 
@@ -277,13 +287,7 @@ class InboxOperations(Caller):
         Example:
             deleted = sum(each.deleted for each in tally.admin.prune_inbox("sqlite:///b.db", keep="30d"))
         """
-        from tallymq._db.access import opened
-
-        keep_ms = keep_ms_of("keep", keep)
-        call = self._calling(timeout_s)
-        await _check_names(call, group, topic)
-        async with opened(inbox) as database:
-            return await _prune_inbox(call, database, group, topic, keep_ms, dry_run=dry_run)
+        return await self._prune_inbox(inbox, PruningChoice(keep, group, topic, dry_run), timeout_s)
 
     @operation
     async def prune_tables(
@@ -315,24 +319,38 @@ class InboxOperations(Caller):
         Example:
             deleted = sum(each.deleted for each in tally.admin.prune_tables("sqlite:///b.db", keep="30d"))
         """
+        return await self._prune_tables(database, PruningChoice(keep, group, topic, dry_run), timeout_s)
+
+    async def _prune_inbox(self, inbox: object, choice: PruningChoice, timeout_s: float | None) -> list[InboxPruning]:
+        from tallymq._db.access import opened
+
+        keep_ms = keep_ms_of("keep", choice.keep)
+        call = self._calling(timeout_s)
+        await _check_names(call, choice.group, choice.topic)
+        async with opened(inbox) as database:
+            return await _prune_groups(call, database, choice, keep_ms)
+
+    async def _prune_tables(
+        self, database: object, choice: PruningChoice, timeout_s: float | None
+    ) -> list[TablePruning]:
         from tallymq._db.access import opened
         from tallymq._pruning.leftovers import Leftovers, tables_to_prune
 
-        keep_ms = keep_ms_of("keep", keep)
+        keep_ms = keep_ms_of("keep", choice.keep)
         call = self._calling(timeout_s)
-        await _check_names(call, group, topic)
+        await _check_names(call, choice.group, choice.topic)
         done: list[TablePruning] = []
         async with opened(database) as connection:
             tables = await connection.run(tables_to_prune)
-            leftovers = Leftovers(call, connection, dry_run=dry_run)
+            leftovers = Leftovers(call, connection, dry_run=choice.dry_run)
             if "tallymq_inbox" in tables:
-                pruned = await _prune_inbox(call, connection, group, topic, keep_ms, dry_run=dry_run)
+                pruned = await _prune_groups(call, connection, choice, keep_ms)
                 done += [TablePruning(rows="inbox", **asdict(each)) for each in pruned]
             if "tallymq_turn" in tables:
-                done.append(await _total("key_locks", leftovers.idle_key_locks(group, topic)))
+                done.append(await _total("key_locks", leftovers.idle_key_locks(choice.group, choice.topic), choice))
             if "tallymq_txn" in tables:
-                done.append(await _total("fence_rows", leftovers.fence_rows()))
-                done.append(await _total("markers", leftovers.markers(keep_ms)))
+                done.append(await _total("fence_rows", leftovers.fence_rows(), choice))
+                done.append(await _total("markers", leftovers.markers(keep_ms), choice))
         return done
 
     def _calling(self, timeout_s: float | None) -> Call:
@@ -351,46 +369,45 @@ async def _check_names(call: Call, group: str | None, topic: str | None) -> None
         await call(pb.GetTopicRequest(name=check_name(topic, "Topic")), pb.GetTopicReply)
 
 
-async def _prune_inbox(
-    call: Call, inbox: OwnConnection, group: str | None, topic: str | None, keep_ms: int, *, dry_run: bool
-) -> list[InboxPruning]:
+async def _prune_groups(call: Call, inbox: OwnConnection, choice: PruningChoice, keep_ms: int) -> list[InboxPruning]:
     from tallymq._inbox.sql import pruning
 
     await inbox.run(pruning.require_visible)
     done: list[InboxPruning] = []
-    for name in [group] if group else await inbox.run(lambda _dialect: pruning.groups()):
+    for name in [choice.group] if choice.group else await inbox.run(lambda _dialect: pruning.groups()):
         try:
             queues = (await call(pb.GetGroupRequest(name=name), pb.GetGroupReply)).group.queues
         except UnknownGroup:
-            if group:
+            if choice.group:
                 raise
             done.append(InboxPruning(group=name, topic=None, skipped="the broker has no such group"))
             continue
-        topics = sorted({queue.topic for queue in queues if topic in (None, queue.topic)})
-        done += [await _prune(call, inbox, name, each, keep_ms, dry_run=dry_run) for each in topics]
+        topics = sorted({queue.topic for queue in queues if choice.topic in (None, queue.topic)})
+        done += [await _prune(call, inbox, name, each, keep_ms, choice) for each in topics]
     return done
 
 
-async def _total(rows: RowKind, batches: AsyncIterator[int]) -> TablePruning:
+async def _total(rows: RowKind, batches: AsyncIterator[int], choice: PruningChoice) -> TablePruning:
     from tallymq._pruning.pruning import Skipped
 
     deleted = 0
     try:
         async for count in batches:
             deleted += count
+            choice.progress(count)
     except Skipped as error:
         return TablePruning(rows=rows, deleted=deleted, skipped=str(error))
     return TablePruning(rows=rows, deleted=deleted)
 
 
 async def _prune(
-    call: Call, inbox: OwnConnection, group: str, topic: str, keep_ms: int, *, dry_run: bool
+    call: Call, inbox: OwnConnection, group: str, topic: str, keep_ms: int, choice: PruningChoice
 ) -> InboxPruning:
     from tallymq._pruning.pruning import Pruner, Skipped
 
-    pruner = Pruner(call, inbox, group, topic, keep_ms)
+    pruner = Pruner(call, inbox, group, topic, keep_ms, choice.progress)
     try:
-        await (pruner.count() if dry_run else pruner.prune())
+        await (pruner.count() if choice.dry_run else pruner.prune())
     except Skipped as error:
         return InboxPruning(group=group, topic=topic, deleted=pruner.deleted, skipped=str(error))
     before = utc_time(min(bound.before_ms for bound in pruner.bounds.values()))

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 
 from tallymq._base import times
 from tallymq._base.records import check_name
-from tallymq._shared.purges import Call, PurgePlan, TopicPurge, plan_purge, purge_parts
+from tallymq._shared.purges import Call, Progress, PurgePlan, TopicPurge, plan_purge, purge_parts
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin._calls import Caller, operation
 from tallymq.exceptions import TallyError
@@ -57,15 +56,23 @@ class PurgeOperations(Caller):
         return plan.preview if dry_run else await self._purge(plan, lambda _: None, timeout_s)
 
     async def _plan_purge(
-        self, name: str, before: Time | None, since: Time | None, timeout_s: float | None, *, delayed: bool
+        self,
+        name: str,
+        before: Time | None,
+        since: Time | None,
+        timeout_s: float | None,
+        *,
+        delayed: bool,
+        progress: Progress = lambda _: None,
     ) -> PurgePlan:
         check_name(name, "Topic")
         before_ms = _time_ms("before", before)
         since_ms = _time_ms("since", since)
         topic = (await self._call(pb.GetTopicRequest(name=name), pb.GetTopicReply, timeout_s)).topic
-        return await plan_purge(self._purge_call(timeout_s), topic, before_ms, since_ms, delayed=bool(delayed))
+        call = self._purge_call(timeout_s)
+        return await plan_purge(call, topic, before_ms, since_ms, delayed=bool(delayed), progress=progress)
 
-    async def _purge(self, plan: PurgePlan, progress: Callable[[int], object], timeout_s: float | None) -> TopicPurge:
+    async def _purge(self, plan: PurgePlan, progress: Progress, timeout_s: float | None) -> TopicPurge:
         """Carry out a plan. `progress` is called after each part, with the number of messages removed so far."""
         counts: list[int] = []
         try:

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
 import click
 
+from tallymq.admin.inboxes import PruningChoice
 from tallymq.cli.command import Group, Run, dry_run_option, pass_run
 from tallymq.cli.database_url import one_url, url_argument
 from tallymq.cli.failure import Failure, usage_errors
 from tallymq.cli.printer import Column, item_of
+from tallymq.cli.progress import ProgressBar
 from tallymq.cli.values import duration, valid_text
 from tallymq.exceptions import TallyError
 
@@ -60,9 +62,10 @@ def prune(
     A message that is replayed from before the pruned point becomes a dead letter, and is not applied twice. The URL may
     be in TALLYMQ_DATABASE_URL instead, which keeps its password out of the process list.
     """
-    with database(one_url(urls)) as source:
-        prune_rows = run.reader.prune_tables if all_tables else run.reader.prune_inbox
-        done = prune_rows(source, keep=timedelta(milliseconds=keep), group=group, topic=topic, dry_run=dry_run)
+    bar = ProgressBar(run.printer, "Counting the rows" if dry_run else "Pruning the rows")
+    with database(one_url(urls)) as source, closing(bar):
+        choice = PruningChoice(timedelta(milliseconds=keep), group, topic, dry_run, bar.add)
+        done = run.reader.prune(source, choice, all_tables=all_tables)
     columns = (
         *([Column("ROWS", "rows")] if all_tables else []),
         Column("GROUP", "group"),

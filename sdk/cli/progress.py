@@ -25,11 +25,17 @@ class ProgressBar:
         self._printer = printer
         self._title = title
         self._is_terminal = printer.err.isatty()
+        self._done = 0
         self._drawn_s = 0.0
         self._line_due_s = time.monotonic() + FIRST_LINE_S
 
+    def add(self, count: int) -> None:
+        """Show that `count` more are done, of an unknown total."""
+        self.advance(self._done + count)
+
     def advance(self, done: int, total: int | None = None, more: str = "") -> None:
         """Show how much is done. Without a `total`, there is only the count."""
+        self._done = done
         now_s = time.monotonic()
         count = f"{done:,}" if total is None else f"{done:,} of {total:,}"
         if not self._is_terminal:

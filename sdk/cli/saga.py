@@ -20,16 +20,18 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, after_change, failure_of_error, usage_errors
 from tallymq.cli.listening import listening
 from tallymq.cli.printer import Column
-from tallymq.cli.progress import tracking
+from tallymq.cli.progress import ProgressBar
 from tallymq.exceptions import TallyError
 
 if TYPE_CHECKING:
     from tallymq._base.records import Outgoing
     from tallymq._relay.database import Database
+    from tallymq._runtime.runtime import Runtime
     from tallymq.client import Tally
     from tallymq.sagas.ending import Refusal
     from tallymq.sagas.store import StoredSaga
 
+RETRIES_AT_ONCE = 256
 STATES = ("stuck", "compensating", "confirming", "running", "closed", "failed", "done")
 """In the order of a listing: what needs attention comes first."""
 _COLUMNS = (
@@ -116,10 +118,15 @@ def retry(run: Run, words: Sequence[str], stuck: bool, name: str, group: str) ->
         raise click.UsageError("Give a saga's ID, or --stuck.")
     with opened(words if stuck else words[1:]) as database, run.client() as client:
         found = _stuck(database, group, name) if stuck else [_find(database, words[0], group, name)]
-        requests = [_retry_request(each) for each in found]
-        with tracking(run.printer, "Retrying", requests) as tracked:
-            for each in tracked:
-                _publish(client, each)
+        requests = []
+        with contextlib.closing(ProgressBar(run.printer, "Reading the sagas")) as bar:
+            for each in found:
+                requests.append(_retry_request(each))
+                bar.add(1)
+        with contextlib.closing(ProgressBar(run.printer, "Retrying")) as bar:
+            for first in range(0, len(requests), RETRIES_AT_ONCE):
+                bar.advance(first, len(requests))
+                _publish(client, *requests[first : first + RETRIES_AT_ONCE])
     run.printer.one({"retried": len(requests)}, (Column("Retried", "retried"),))
 
 
@@ -233,11 +240,18 @@ def _retry_request(found: StoredSaga) -> Outgoing:
     return found.progress.retry().to(reply_topic(found.group, found.name), {})
 
 
-def _publish(client: Tally, request: Outgoing) -> None:
+def _publish(client: Tally, *requests: Outgoing) -> None:
+    """Send requests together, so that they share frames. Raises Failure, once each has its outcome."""
     from tallymq._runtime import flows
 
+    async def publish(runtime: Runtime) -> None:
+        sending = (runtime.engine.publish(each, client.settings.timeout_s) for each in requests)
+        for outcome in await asyncio.gather(*sending, return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
+
     try:
-        client._drive(flows.publish(request, client.settings.timeout_s))
+        client._drive(flows.on_engine(publish))
     except TallyError as error:
         raise failure_of_error(error) from None
 

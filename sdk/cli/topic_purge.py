@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import click
 
 from tallymq._shared.purges import PurgePlan, remarks_on
@@ -11,6 +13,7 @@ from tallymq.cli.command import Command, Run, confirm, dry_run_option, pass_run,
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone, required
 from tallymq.cli.printer import Column, Item, Printer, item_of
+from tallymq.cli.progress import ProgressBar
 from tallymq.cli.values import moment, valid_text
 from tallymq.types import utc_time
 
@@ -46,7 +49,8 @@ def purge(run: Run, name: str, before: int | None, delayed: bool, since: int | N
         raise click.UsageError("--since needs --delayed: of its visible messages, a topic loses the oldest first.")
     before_time = None if before is None else utc_time(before)
     since_time = None if since is None else utc_time(since)
-    plan = run.reader.plan_purge(name, before_time, since_time, delayed=delayed)
+    with closing(ProgressBar(run.printer, "Counting the messages")) as bar:
+        plan = run.reader.plan_purge(name, before_time, since_time, delayed=delayed, progress=bar.advance)
     if dry_run:
         _print(run.printer, plan.preview, dry_run=True)
         return
@@ -59,8 +63,15 @@ def purge(run: Run, name: str, before: int | None, delayed: bool, since: int | N
 def _carry_out(run: Run, plan: PurgePlan) -> TopicPurge:
     run.repeat_hint = ACTS_AGAIN
     totals: list[int] = []
+    bar = ProgressBar(run.printer, "Purging the messages")
+
+    def note(total: int) -> None:
+        totals.append(total)
+        bar.advance(total, plan.preview.messages)
+
     try:
-        return run.writer.carry_out_purge(plan, totals.append)
+        with closing(bar):
+            return run.writer.carry_out_purge(plan, note)
     except Failure as failure:
         if not totals:
             raise

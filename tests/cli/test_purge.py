@@ -38,6 +38,14 @@ def test_it_purges_what_it_has_counted(tallymq, server):
     assert purged(server) == [(0, b"first"), (0, b"rest"), (1, b"second")]
 
 
+def test_its_progress_goes_to_stderr(tallymq, server, monkeypatch):
+    monkeypatch.setattr("tallymq.cli.progress.FIRST_LINE_S", 0)
+    server.will("PurgeTopic", *COUNTS, admin.PurgeTopicReply(messages=5), admin.PurgeTopicReply(messages=4))
+    done = tallymq("topic", "purge", "t", "--yes", "-o", "json")
+    assert done.data["messages"] == 9
+    assert done.err.splitlines() == ["Counting the messages: 5 done.", "Purging the messages: 5 of 9 done."]
+
+
 def test_a_failure_after_the_first_part_is_partly_done(tallymq, server):
     server.will("PurgeTopic", *COUNTS, admin.PurgeTopicReply(messages=5), Refuse("PERMISSION_DENIED"))
     failed = tallymq("topic", "purge", "t", "--yes")

@@ -349,7 +349,9 @@ def test_a_role_with_few_rights_skips_duplicates_and_never_takes_pruned_rows_for
 
 
 @on_a_node
-def test_the_command_prunes_and_hides_the_password(receiver, cluster, bare_cli):
+def test_the_command_prunes_and_hides_the_password(receiver, cluster, bare_cli, monkeypatch):
+    monkeypatch.setattr("tallymq.cli.progress.FIRST_LINE_S", 0)
+    monkeypatch.setattr("tallymq.cli.progress.NEXT_LINE_S", 0)
     receiver.create().send(1, 2)
     receiver.consume()
 
@@ -358,7 +360,9 @@ def test_the_command_prunes_and_hides_the_password(receiver, cluster, bare_cli):
 
     wait_for("old rows", lambda: json.loads(prune(receiver.inbox, "--dry-run", "-o", "json").out)[0]["deleted"] == 2)
     assert len(receiver.rows()) == 2
-    assert prune(receiver.inbox).out.splitlines()[1].split()[:3] == [receiver.name, receiver.name, "2"]
+    pruned = prune(receiver.inbox)
+    assert pruned.out.splitlines()[1].split()[:3] == [receiver.name, receiver.name, "2"]
+    assert "Pruning the rows: 2 done." in pruned.err
     assert receiver.rows() == set()
     assert prune(receiver.inbox, "--group", "nobody").code == 3
     refused = prune("postgresql://bank:se/cret@localhost/bank")

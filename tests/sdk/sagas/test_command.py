@@ -129,7 +129,10 @@ def test_retry_ends_stuck_sagas(saga, cluster, path, monkeypatch):
         server = ("--server", cluster.nodes[0].client_address, "-o", "json")
         assert saga("retry", "0", url, *server).data == {"retried": 1}
         wait_for("the first to end", lambda: states() == ["failed", "stuck", "stuck"])
-        assert saga("retry", "--stuck", url, *server).data == {"retried": 2}
+        monkeypatch.setattr("tallymq.cli.progress.FIRST_LINE_S", 0)
+        retried = saga("retry", "--stuck", url, *server)
+        assert retried.data == {"retried": 2}
+        assert "Retrying: 0 of 2 done." in retried.err
         wait_for("all to end", lambda: states() == ["failed"] * 3)
 
 
