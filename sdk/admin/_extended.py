@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from tallymq._base.dead_letters import Walk
 from tallymq._shared.cluster.lag import lag_item
@@ -20,7 +20,7 @@ from tallymq.admin._reading import read
 from tallymq.admin.cluster import HistorySample
 from tallymq.admin.inboxes import InboxPruning, PruningChoice, TablePruning
 from tallymq.admin.operations import Admin
-from tallymq.admin.results import GroupReset, GroupStatus, group_status_of
+from tallymq.admin.results import Group, GroupReset, GroupStatus, group_status_of
 from tallymq.admin.traces import TracedMessage
 from tallymq.admin.transactions import Transaction
 from tallymq.exceptions import TallyError
@@ -30,6 +30,28 @@ from tallymq.types import Receipt, utc_time
 RECORDS_MAX = 200
 COUNT_ONLY = 1
 """A cutoff time before every dead letter: nothing is deleted, and the reply has the count."""
+
+
+class GroupOutline(NamedTuple):
+    """A group and its topics, without its positions."""
+
+    group: Group
+    topics: tuple[str, ...]
+    """See `GroupStatus.topics`."""
+    read_topics: set[str]
+    """Those on which it has a position."""
+    started: set[str]
+    """Those on which it is known to have chosen its start."""
+    missing_shards: tuple[int, ...]
+
+
+def _outline_of(group: pb.Group, missing_shards: Sequence[int]) -> GroupOutline:
+    """Read a group that has either its `queues` or its `read_topics`."""
+    status = group_status_of(group, missing_shards)
+    started = {queue.topic for queue in group.queues if not queue.unstarted}.union(group.read_topics.started)
+    read_topics = {queue.topic for queue in group.queues}.union(started, group.read_topics.unstarted)
+    topics = tuple(sorted(read_topics.union(status.topics)))
+    return GroupOutline(status.group, topics, read_topics, started, status.missing_shards)
 
 
 class ExtendedAdmin(Admin):
@@ -133,6 +155,21 @@ class ExtendedAdmin(Admin):
         return group_status_of(reply.group, reply.missing_shards)
 
     @operation
+    async def outline_group(self, name: str) -> GroupOutline:
+        """Like `describe_group`, without the positions."""
+        reply = await self._get_group(name, None)
+        return _outline_of(reply.group, reply.missing_shards)
+
+    @operation
+    async def outline_groups(self) -> dict[str, GroupOutline | None]:
+        """Return all groups by name. None stands for one whose topics the list leaves out."""
+        request = pb.ListGroupsRequest(limit=PAGE, with_topics=True)
+        return {
+            each.name: _outline_of(each, each.read_topics.missing_shards) if each.HasField("read_topics") else None
+            for each in await self._all_by_name(request, pb.ListGroupsReply, "groups", None)
+        }
+
+    @operation
     async def list_group_lags(self) -> list[tuple[GroupStatus, dict[str, object]]]:
         """Return all groups, each with its total lag at the last periodic scan."""
         found = await self._all_by_name(pb.ListGroupsRequest(limit=PAGE), pb.ListGroupsReply, "groups", None)
@@ -150,8 +187,9 @@ class ExtendedAdmin(Admin):
         return counts, [*reply.missing_shards]
 
     @operation
-    async def read_dead_letters(self, request: pb.BrowseDeadLettersRequest) -> pb.BrowseDeadLettersReply:
+    async def read_dead_letters(self, /, limit: int, **selection: Any) -> pb.BrowseDeadLettersReply:  # noqa: ANN401
         """Return one page of dead letters with their stored records. It may be empty, and yet not the last."""
+        request = pb.BrowseDeadLettersRequest(**selection, limit=min(limit, PAGE))
         return await self._call(request, pb.BrowseDeadLettersReply, None)
 
     @operation

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Coroutine
+from typing import Any
 
 from google.protobuf.message import Message as Protobuf
 
@@ -13,38 +13,13 @@ from tallymq._base.settings import Settings
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import Reply
 from tallymq._transport.servers import Servers
-from tallymq.admin._calls import operation
 from tallymq.admin._extended import ExtendedAdmin
-from tallymq.admin._nodes import PAGE, path_of
-from tallymq.admin.results import Group, group_status_of
+from tallymq.admin._nodes import path_of
 from tallymq.cli.failure import failure_of_call
 from tallymq.exceptions import TallyError
-from tallymq.proto import admin_pb2 as pb
 
 IDLE_S = 5.0
 """Connections that were unused for longer, as during a prompt, are replaced: a proxy may have dropped them silently."""
-
-
-class GroupOutline(NamedTuple):
-    """A group and its topics, without its positions."""
-
-    group: Group
-    topics: tuple[str, ...]
-    """See `GroupStatus.topics`."""
-    read_topics: set[str]
-    """Those on which it has a position."""
-    started: set[str]
-    """Those on which it is known to have chosen its start."""
-    missing_shards: tuple[int, ...]
-
-
-def _outline_of(group: pb.Group, missing_shards: Sequence[int]) -> GroupOutline:
-    """Read a group that has either its `queues` or its `read_topics`."""
-    status = group_status_of(group, missing_shards)
-    started = {queue.topic for queue in group.queues if not queue.unstarted}.union(group.read_topics.started)
-    read_topics = {queue.topic for queue in group.queues}.union(started, group.read_topics.unstarted)
-    topics = tuple(sorted(read_topics.union(status.topics)))
-    return GroupOutline(status.group, topics, read_topics, started, status.missing_shards)
 
 
 class Loop:
@@ -96,21 +71,6 @@ class CommandAdmin(ExtendedAdmin):
         self._loop = loop
         self._writes = writes
         self._timeout = lambda timeout_s: timeout_s or loop.settings.timeout_s
-
-    @operation
-    async def outline_group(self, name: str) -> GroupOutline:
-        """Like `describe_group`, without the positions."""
-        reply = await self._get_group(name, None)
-        return _outline_of(reply.group, reply.missing_shards)
-
-    @operation
-    async def outline_groups(self) -> dict[str, GroupOutline | None]:
-        """Return all groups by name. None stands for one whose topics the list leaves out."""
-        request = pb.ListGroupsRequest(limit=PAGE, with_topics=True)
-        return {
-            each.name: _outline_of(each, each.read_topics.missing_shards) if each.HasField("read_topics") else None
-            for each in await self._all_by_name(request, pb.ListGroupsReply, "groups", None)
-        }
 
     def _run(self, start: Callable[[ClusterAccess], Coroutine[Any, Any, object]]) -> object:
         return self._loop.run(start, writes=self._writes)

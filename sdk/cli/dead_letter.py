@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field, replace
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 import click
 
@@ -21,9 +21,10 @@ from tallymq.cli.printer import Column, Item
 from tallymq.cli.progress import ProgressBar
 from tallymq.cli.record import letter_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
-from tallymq.proto import admin_pb2 as pb
 
 SHOWN_CHARACTERS = 60
+
+_Shaped = TypeVar("_Shaped")
 
 
 def _row(item: Item) -> Item:
@@ -35,16 +36,17 @@ def _row(item: Item) -> Item:
     return {**item, "body": cut, "body_base64": None}
 
 
-def _read(run: Run, request: pb.BrowseDeadLettersRequest, limit: int) -> Iterator[pb.DeadLetter]:
-    """Yield up to `limit` dead letters, holding one page at a time. `request.after` is left at the next ones."""
-    while limit > 0:
-        request.limit = min(limit, PAGE_MAX)
-        page = run.reader.read_dead_letters(request)
-        request.after = page.next
-        yield from page.dead_letters
-        if not page.next:
-            return
-        limit -= len(page.dead_letters)
+def _read(
+    run: Run, shape: Callable[[Any], _Shaped], limit: int, after: bytes = b"", **selection: object
+) -> tuple[list[_Shaped], bytes]:
+    """Return up to `limit` dead letters, and the place of the next ones. Only what `shape` keeps stays in memory."""
+    found: list[_Shaped] = []
+    while True:
+        page = run.reader.read_dead_letters(limit - len(found), after=after, **selection)
+        found += map(shape, page.dead_letters)
+        after = page.next
+        if not after or len(found) >= limit:
+            return found, after
 
 
 LIST_COLUMNS = (
@@ -101,17 +103,16 @@ def list_(run: Run, group: str, topic: str, reason: str | None, limit: int, afte
 
     OVERTAKEN tells whether GROUP has handled a later message of the same key, or will get one before a redrive.
     """
-    request = pb.BrowseDeadLettersRequest(group=group, topic=topic, reason=reason, after=after)
-    whole = map(letter_item, _read(run, request, limit))
-    items = [*(whole if run.printer.for_programs else map(_row, whole))]
+    shape = letter_item if run.printer.for_programs else lambda letter: _row(letter_item(letter))
+    items, after = _read(run, shape, limit, after, group=group, topic=topic, reason=reason)
     run.printer.list(items, LIST_COLUMNS, "No dead letters.")
     if not run.printer.for_programs and any(each["overtaken"] != "no" for each in items):
         run.printer.say(
             "Unless OVERTAKEN is 'no', a redrive could overwrite what a later message of the same key has written. "
             "Choose with --skip-overtaken or --include-overtaken."
         )
-    if request.after:
-        run.printer.say(f"There may be more: continue with --after {request.after.hex()}")
+    if after:
+        run.printer.say(f"There may be more: continue with --after {after.hex()}")
 
 
 @dead_letter.command(examples=("tallymq dead-letter show accounting transfers 5fca32b1908d4a7e0000000700000000",))
@@ -121,7 +122,7 @@ def list_(run: Run, group: str, topic: str, reason: str | None, limit: int, afte
 @pass_run
 def show(run: Run, group: str, topic: str, message_id: bytes, raw: bool) -> None:
     """Show the dead letter ID of GROUP on TOPIC, with its whole body."""
-    letters = [*_read(run, pb.BrowseDeadLettersRequest(group=group, topic=topic, message_id=message_id), 1)]
+    letters, _ = _read(run, lambda letter: letter, 1, group=group, topic=topic, message_id=message_id)
     if not letters:
         raise _not_found(group, topic, [message_id])
     if raw:

@@ -8,8 +8,8 @@ from functools import partial
 from tallymq._base.formats import counted
 from tallymq._shared.slips import slips_of
 from tallymq.admin import GroupOptions
+from tallymq.admin._extended import GroupOutline
 from tallymq.admin.groups import FOREVER_MS
-from tallymq.cli.admin import GroupOutline
 from tallymq.cli.apply.files import GROUP_OPTIONS, GROUP_TOPIC_OPTIONS, Settings
 from tallymq.cli.apply.leftovers import leftovers_of_group
 from tallymq.cli.apply.other_groups import warn_of_other_groups

@@ -7,7 +7,7 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 
 from tallymq._base.formats import counted
-from tallymq.cli.admin import GroupOutline
+from tallymq.admin._extended import GroupOutline
 from tallymq.cli.apply.leftovers import leftovers_of_group
 from tallymq.cli.apply.plan import Plan
 from tallymq.cli.command import Run
