@@ -240,7 +240,10 @@ class MistakesTest {
             var factory = app.context.getBean(EntityManagerFactory.class);
             try (var view = factory.createEntityManager()) {
                 TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(view));
-                List.of("", "null", "{", "[]", batch).forEach(payload -> app.send(app.message(payload)));
+                // A body that does not fit is retried, and holds its key meanwhile.
+                List.of("", "null", "{", "[]")
+                        .forEach(body -> app.send(app.message(body).withKey("unfit " + body)));
+                app.send(app.message(batch));
             } finally {
                 TransactionSynchronizationManager.unbindResource(factory);
             }
