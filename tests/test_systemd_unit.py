@@ -96,7 +96,7 @@ def test_the_units_check_fails_for_a_misspelt_setting(tmp_path: Path) -> None:
     assert "line 1: unknown key 'nonsense'" in checked.stderr
 
 
-@pytest.mark.long
+@pytest.mark.soak
 @pytest.mark.needs_root
 def test_a_missing_address_passes_the_check_and_fails_each_start_until_it_comes(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text(LATE_ADDRESS, encoding="utf-8")

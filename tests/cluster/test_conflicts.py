@@ -11,6 +11,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_postgres]
 TRANSACTIONS = 400
 
 
+@pytest.mark.soak
 def test_messages_are_delivered_in_the_order_of_their_row_changes(tmp_path: Path) -> None:
     conflicts = run(tmp_path, TRANSACTIONS)
     print(f"{conflicts.committed} transactions, {conflicts.rolled_back} rolled back")

@@ -52,6 +52,7 @@ def is_kept(old, new):
 
 
 @pytest.mark.parametrize(("product", "server"), servers())
+@pytest.mark.sample(1)
 def test_a_sink_stores_what_the_last_release_stored(sink_databases, released, product, server, tmp_path):
     db = sink_databases(product)
     command = "SET GLOBAL" if db.dialect == "mysql" else "ALTER DATABASE postgres SET"

@@ -34,6 +34,7 @@ DATABASES = [
 
 @pytest.mark.parametrize("database", DATABASES)
 @pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.sample(3)
 def test_a_library_makes_its_round_trips(library, database, tmp_path):
     assert_conforms(command_of(library, database), tmp_path, database, [ROUND_TRIPS[library][database]])
 

@@ -17,6 +17,7 @@ def reload_until(console, path, text):
     wait_for(text, lambda: console.open(path) or text in console.main.inner_text(), 120, pause_s=0.5)
 
 
+@pytest.mark.soak
 def test_a_gateway_shows_the_cluster_and_decides_a_transaction(browser, cluster, api):
     for topic in ("orders", "bills"):
         cluster.create_topic(topic)

@@ -254,6 +254,7 @@ def test_overtaken_dead_letters_are_marked_and_can_be_left_out(console, api):
     console.shows("They may overwrite newer data.")
 
 
+@pytest.mark.soak
 def test_overtaken_dead_letters_of_an_ordered_topic_stay_unless_they_are_included(console, api):
     api.call("PUT /topics/statuses", queue_count=1, settings={"order": "key"})
     api.call("PUT /groups/tracker")
@@ -549,6 +550,7 @@ def use_grants(console, key):
     expect(console.main.locator("#actions a")).to_have_text(["Browse messages"])
 
 
+@pytest.mark.soak
 def test_a_failing_message_is_shown_with_its_error_and_retried(console, api):
     api.call("PUT /topics/bills", queue_count=1, settings={"order": "key"})
     api.send("bills", MARKED_UP, MARKED_UP)

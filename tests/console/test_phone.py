@@ -11,6 +11,7 @@ TOPIC, GROUP, PRODUCER, USER, KEY, REASON = (f"{name}{'x' * 120}" for name in "t
 TENANT = "n" * 63
 
 
+@pytest.mark.soak
 def test_no_cell_link_or_control_is_out_of_reach(console, api):
     api.call(f"PUT /tenants/{TENANT}")
     api.call(f"PUT /topics/{TOPIC}", queue_count=1)

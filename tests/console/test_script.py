@@ -89,6 +89,7 @@ def test_a_double_click_submits_once_and_the_keyboard_copies_the_key(console):
     assert console.page.evaluate("getSelection().toString()") == key
 
 
+@pytest.mark.soak
 def test_a_form_above_the_limit_is_not_sent_until_it_is_shortened(console, api):
     api.call("PUT /topics/large", queue_count=1)
     console.open("/console/topic/publish?topic=large")
@@ -117,6 +118,7 @@ def test_a_slash_searches_from_a_page_without_a_filter(console):
         ("messages?topic=typed", {"queue": "1", "offset": "x"}, "Show", 400, "Offset"),
     ],
 )
+@pytest.mark.sample(1)
 def test_a_rejected_filter_stays_below_its_error_without_results(console, api, path, typed, button, status, error):
     api.call("PUT /topics/typed", queue_count=2)
     console.open(f"/console/{path}")

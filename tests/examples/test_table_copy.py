@@ -81,7 +81,7 @@ def route(source, copy, kills, mark):
     ("source_product", "copy_product", "kills"),
     [
         route("postgresql", "mariadb", 1, pytest.mark.long),
-        route("mariadb", "postgresql", 1, pytest.mark.long),
+        route("mariadb", "postgresql", 1, pytest.mark.soak),
         route("postgresql", "mysql", 4, pytest.mark.soak),
         route("mysql", "postgresql", 4, pytest.mark.soak),
     ],

@@ -242,6 +242,7 @@ def test_a_log_that_lost_its_end_keeps_every_promise(kind: str, with_power: bool
     assert world.watch.losses == (0 if kind == "lost high mark" else 2)
 
 
+@pytest.mark.soak
 def test_topics_are_deleted_while_others_make_and_use_them_and_nothing_of_them_is_left() -> None:
     """Leadership of the metadata shard is transferred repeatedly, and each node crashes once."""
     faults = [Fault((3 + 2 * at) * SECOND_US, "transfer", ("a",), 0, 2, at) for at in range(10)]

@@ -47,9 +47,12 @@ def mariadb():
         yield f"127.0.0.1:{server.port}"
 
 
-def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb):
+@pytest.mark.parametrize(
+    "skipped", ["^TestAlone|^Test/^mysql", pytest.param("^TestAlone", marks=pytest.mark.soak)], ids=["most", "all"]
+)
+def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb, skipped):
     servers = {"TEST_POSTGRES": f"127.0.0.1:{postgres.port}", "TEST_MARIADB": mariadb}
-    go_test("-test.skip=^TestAlone", cluster.addresses, **servers)
+    go_test(f"-test.skip={skipped}", cluster.addresses, **servers)
 
 
 @pytest.mark.parametrize("name", ["TestAloneReadOnlyServer", "TestAloneReadOnlyUnderHandler"])

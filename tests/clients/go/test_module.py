@@ -78,8 +78,9 @@ def by_git_url(folder):
     }
 
 
+@pytest.mark.soak
 @pytest.mark.needs_postgres
-@pytest.mark.parametrize("locate", [by_path, pytest.param(by_git_url, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("locate", [by_path, by_git_url])
 def test_the_example_works_in_a_new_module(locate, cluster, postgres, tmp_path):
     (folder := tmp_path / "bank").mkdir()
     shutil.copy(EXAMPLES / "go" / "main.go", folder)

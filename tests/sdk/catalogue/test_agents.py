@@ -32,7 +32,7 @@ def faults(bare, traced, modes):
 
 @pytest.mark.needs_postgres
 @pytest.mark.needs_mariadb
-@pytest.mark.parametrize("start", ["before", "after"])
+@pytest.mark.parametrize("start", [pytest.param("before", marks=pytest.mark.soak), "after"])
 @pytest.mark.parametrize(
     "agent", [pytest.param(each, marks=[pytest.mark.soak] * (each != "ddtrace")) for each in AGENTS]
 )

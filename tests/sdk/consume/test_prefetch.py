@@ -250,6 +250,7 @@ async def test_a_lease_that_was_lost_unnoticed_is_warned_about(memory_broker, ca
     assert calls == [1, 1]
 
 
+@pytest.mark.soak
 async def test_a_slow_consumer_does_not_release_the_same_queues_for_ever(memory_broker, monkeypatch):
     """Each call outlasts the buffer, so only the first message of each round is handled."""
     monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 0.01)

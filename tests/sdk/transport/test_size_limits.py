@@ -54,7 +54,7 @@ async def test_a_batch_that_exceeds_the_limit_is_split(tmp_path):
     assert [receipt.offset for receipt in results] == list(range(20))
 
 
-@pytest.mark.long
+@pytest.mark.soak
 async def test_a_subscription_is_replaced_before_its_grants_reach_the_limit(tmp_path, monkeypatch, caplog):
     caplog.set_level("INFO", "tallymq")
     monkeypatch.setattr(credit, "GRANTS_MAX", 10)
