@@ -33,6 +33,10 @@ class _Line(NamedTuple):
     text: str
 
 
+_UNSEEN = _Line("~", 0, 0, "")
+"""Stands for the oldest line of a queue that has shown none yet. It sorts after every time."""
+
+
 class Tail:
     """The position on each queue of a watched topic."""
 
@@ -80,8 +84,10 @@ class Tail:
         share = min(count, max(math.ceil(count / max(len(self.next_offsets), 1)), RECORDS_MAX))
         for queue in list(self.next_offsets):
             seen, oldest = keep(self._read_end(queue, share))
-            if oldest is not None and share <= seen < count:
-                starts[queue] = oldest.offset, oldest
+            # A short read does not prove that the queue has no more: redriven messages may have taken the offsets.
+            start = oldest.offset if oldest else self.next_offsets[queue] - share
+            if seen < count and start > self._first_offsets[queue]:
+                starts[queue] = start, oldest or _UNSEEN
         step = RECORDS_MAX
         while starts:
             # The queue that was read the least far back in time gains the most.
