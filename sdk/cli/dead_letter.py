@@ -23,6 +23,8 @@ from tallymq.cli.record import letter_item, show_body, show_headers
 from tallymq.cli.values import identity, place, valid_text
 
 SHOWN_CHARACTERS = 60
+DELETED_IDS_MAX = 20
+"""The ids of one request to delete. Its audit record must have room for all, because nothing else remains of them."""
 
 _Shaped = TypeVar("_Shaped")
 
@@ -262,10 +264,11 @@ class _Removal:
         self._walks = []
         self._overtakings = Overtakings()
         ids = [*dict.fromkeys(self.ids or [b""])]
+        step = PAGE_MAX if self._done == "redriven" else DELETED_IDS_MAX
         title = "Counting" if dry_run else "Redriving" if self._done == "redriven" else "Deleting"
         with closing(ProgressBar(self._run.printer, f"{title} the dead letters")) as bar:
-            for first in range(0, len(ids), PAGE_MAX):
-                named = {"message_id": ids[first], "more_message_ids": ids[first + 1 : first + PAGE_MAX]}
+            for first in range(0, len(ids), step):
+                named = {"message_id": ids[first], "more_message_ids": ids[first + 1 : first + step]}
                 request = self._request(selection | named | {"until_time_ms": until_ms, "dry_run": dry_run})
                 self._walks.append(walk := Walk(request, self.rate, self._overtakings))
                 while not walk.is_done:

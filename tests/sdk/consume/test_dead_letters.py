@@ -10,6 +10,7 @@ from tallymq._base.dead_letters import Walk
 from tallymq._base.formats import plain_text
 from tallymq.proto import admin_pb2 as pb
 from tests.support.sdk.consuming import take, wait_dead
+from tests.support.waiting import wait_for
 
 
 def kill(tally, topic, group, count):
@@ -125,3 +126,18 @@ def test_a_leader_that_ignores_further_ids_stops_the_walk():
     walk = Walk(pb.DiscardDeadLettersRequest(message_id=bytes(16), more_message_ids=[b"a" * 16]))
     with pytest.raises(exceptions.Refused, match="one id at a time"):
         walk.answered(pb.HandledDeadLetters(count=1))
+
+
+@pytest.mark.long
+def test_the_audit_log_has_each_deleted_id(cluster, topic, bare_cli):
+    with Tally(cluster.url) as tally:
+        ids = kill(tally, topic, topic, 45)
+        wait_dead(tally, topic, topic, 45)
+    chosen = [word for each in ids for word in ("--id", each)]
+    assert bare_cli("--server", cluster.addresses, "dead-letter", "delete", topic, topic, *chosen, "--yes").code == 0
+
+    def is_recorded():
+        log = bare_cli("--server", cluster.addresses, "audit", "list", "-o", "json").out
+        return all(each in log for each in ids)
+
+    wait_for("each id in the audit log", is_recorded)
