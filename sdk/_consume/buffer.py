@@ -62,7 +62,7 @@ class Buffer:
         self._taker = taker
         self._claim = claim
         self._has_inbox = spec.source is not None
-        """Without an inbox, a program notices what a crash repeats. So its runs stay short, and no ack lingers."""
+        """Without an inbox, a program notices what a crash repeats. So a key's runs are short, and no ack waits."""
         self.prefetch = Prefetch(spec)
         self.subscription = Subscription(cluster, spec, self.prefetch, self)
         self.held: dict[Leased, Work] = {}
