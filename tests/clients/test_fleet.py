@@ -77,7 +77,9 @@ def wait_for_streams(nodes):
 
 
 @pytest.mark.parametrize("end", [Node.kill, pytest.param(Node.stop, marks=pytest.mark.soak)])
-@pytest.mark.parametrize("fleet", [python_fleet, pytest.param(go_fleet, marks=[pytest.mark.needs_go, pytest.mark.soak])])
+@pytest.mark.parametrize(
+    "fleet", [python_fleet, pytest.param(go_fleet, marks=[pytest.mark.needs_go, pytest.mark.soak])]
+)
 def test_an_idle_client_makes_no_calls_and_at_most_two_in_a_failover(cluster, tmp_path, fleet, end):
     at_start = calls_of(cluster.nodes)
     with fleet(cluster, tmp_path):
