@@ -71,6 +71,13 @@ async def outcomes(calls: Sequence[Awaitable[_Result]]) -> list[_Result | Refuse
     return await asyncio.gather(*map(_outcome, calls))
 
 
+def raise_first(results: Sequence[object]) -> None:
+    """Raise the first error among the results of `outcomes`."""
+    for result in results:
+        if isinstance(result, Refused):
+            raise result
+
+
 async def _outcome(call: Awaitable[_Result]) -> _Result | Refused:
     try:
         return await call

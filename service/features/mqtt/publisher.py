@@ -20,8 +20,9 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.coalescing import BATCH_CALLS_MAX, Coalescer
-from tallymq.service.core.simple.errors import outcomes
+from tallymq.service.core.simple.errors import outcomes, raise_first
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message
+from tallymq.service.core.simple.placement import queue_of_key
 from tallymq.service.core.simple.records import encode_records
 from tallymq.service.features.mqtt.calls import RETRY_S, from_any_host, on_store
 from tallymq.service.features.mqtt.model import CLIENT_ID, QOS, RETAIN, Publication
@@ -66,15 +67,23 @@ class Publisher:
         self._waits = waits
         self._sends = Coalescer(self._send)
 
-    async def publish(self, principal: Principal, topic: str, messages: Sequence[Publication]) -> None:
-        """Store messages in order. Either all are plain, or all are retained, or all delete a retained message."""
+    def shard_of(self, topic: str, name: str) -> int:
+        """Return the shard that stores an MQTT topic name, or 0 if this server does not know the topic yet."""
+        found = self._core.forwarding.directory.topic(topic)
+        return found.queue_shards[queue_of_key(name, len(found.queue_shards))] if found else 0
+
+    async def publish(self, principal: Principal, topic: str, shard: int, messages: Sequence[Publication]) -> None:
+        """Store messages in order. Either all are plain, or all are retained, or all delete a retained message.
+
+        They are those of one shard, so that a refusal concerns all of them, and the call can wait and try again.
+        """
         if RETAIN in messages[0].headers:
             send = partial(self._core.simple.send, principal, [_record(topic, message) for message in messages])
             await self._send_and_retain(principal, topic, messages, send)
         elif len(messages) <= SHARED_MESSAGES_MAX and sum([each.size for each in messages]) <= SHARED_SIZE_MAX:
-            await self._sends.submit((from_any_host(principal), topic), messages)
+            await self._sends.submit((from_any_host(principal), topic, shard), messages)
         else:
-            await self._send((principal, topic), [messages])
+            await self._send((principal, topic, shard), [messages])
 
     async def publish_once(self, principal: Principal, topic: str, message: Publication, request_id: str) -> None:
         """Store a message unless one was stored under this request id."""
@@ -102,7 +111,7 @@ class Publisher:
         # The names differ, so the order does not matter, and the commands can share a log entry.
         results = await outcomes([self._confirm(principal, each) for each in copies])
         try:
-            _raise_first(results)
+            raise_first(results)
         except Refused as refused:
             # The topic has the message, so the client must not be told that nothing happened.
             raise Refused(Error.OUTCOME_UNKNOWN, f"the message was not retained: {refused.name}") from refused
@@ -110,7 +119,7 @@ class Publisher:
     async def _reserve_and_send(self, principal: Principal, copies: list[_Copy], send: _Call) -> None:
         results = await outcomes([self._reserve(principal, each) for each in copies])
         try:
-            _raise_first(results)
+            raise_first(results)
             is_full = any(results)
             # A deletion always passes. Beyond the quota, it goes without its empty message.
             if copies[0].size_max or not is_full:
@@ -131,8 +140,8 @@ class Publisher:
     async def _cancel(self, principal: Principal, copy: _Copy) -> None:
         await on_store(self._core, MqttStore.cancel_retained, principal, copy.command.topic, copy.token)
 
-    async def _send(self, target: tuple[Principal, str], calls: list[Sequence[Publication]]) -> None:
-        principal, topic = target
+    async def _send(self, target: tuple[Principal, str, int], calls: list[Sequence[Publication]]) -> None:
+        principal, topic, _ = target
         records = [_record(topic, message) for messages in calls for message in messages]
         await self._throttled(partial(self._core.simple.send, principal, records))
 
@@ -164,9 +173,3 @@ def _copies_of(topic: str, messages: Sequence[Publication]) -> list[_Copy]:
         size_max = max(len(encoded), earlier.size_max if earlier else 0)
         copies[message.name] = _Copy(command, size_max, secrets.randbits(63))
     return list(copies.values())
-
-
-def _raise_first(results: Sequence[object]) -> None:
-    for result in results:
-        if isinstance(result, Refused):
-            raise result

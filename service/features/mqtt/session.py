@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections import defaultdict
 from collections.abc import Sequence
 from itertools import groupby
 
@@ -17,6 +18,7 @@ from msgspec import msgpack
 
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Error, Refused, from_exception
+from tallymq.service.core.simple.errors import outcomes, raise_first
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mqtt.access import Access
 from tallymq.service.features.mqtt.calls import on_store
@@ -121,10 +123,17 @@ class Session:
                 frames[at] = await self._target_of(message), kind
             except Refused as refused:
                 errors[at] = _final(refused)
-        for (target, _), group in groupby(frames, frames.__getitem__):
-            places = list(group)
-            for at, error in zip(places, await self._store(*target, [messages[at] for at in places]), strict=True):
+
+        async def store(principal: Principal, topic: str, shard: int, places: list[int]) -> None:
+            results = await self._store(principal, topic, shard, [messages[at] for at in places])
+            for at, error in zip(places, results, strict=True):
                 errors[at] = error
+
+        for ((principal, topic), _), group in groupby(frames, frames.__getitem__):
+            by_shard = defaultdict(list)
+            for at in group:
+                by_shard[self._services.publisher.shard_of(topic, messages[at].name)].append(at)
+            raise_first(await outcomes([store(principal, topic, *each) for each in by_shard.items()]))
         return errors
 
     async def reserve(self, packet_ids: Sequence[int]) -> None:
@@ -182,16 +191,18 @@ class Session:
         async with self._lock:
             await self._subscriptions.refresh()
 
-    async def _store(self, principal: Principal, topic: str, messages: list[Publication]) -> list[Refused | None]:
-        """Store messages in one call, and return the error of each."""
+    async def _store(
+        self, principal: Principal, topic: str, shard: int, messages: list[Publication]
+    ) -> list[Refused | None]:
+        """Store messages of one shard in one call, and return the error of each."""
         try:
-            await self._services.publisher.publish(principal, topic, messages)
+            await self._services.publisher.publish(principal, topic, shard, messages)
         except Refused as refused:
             error = _final(refused)
             if len(messages) == 1 or RETAIN not in messages[0].headers:
                 return [error] * len(messages)
             # Nothing was stored. The limit may concern only some of the retained messages, so each is tried alone.
-            return [(await self._store(principal, topic, [message]))[0] for message in messages]
+            return [(await self._store(principal, topic, shard, [message]))[0] for message in messages]
         return [None] * len(messages)
 
     async def _target_of(self, message: Publication) -> tuple[Principal, str]:

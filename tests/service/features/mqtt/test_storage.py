@@ -10,6 +10,7 @@ from tallymq import AsyncTally
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.features.mqtt import publisher, reservations
 from tallymq.service.features.mqtt.admin import MqttAdmin
 from tallymq.service.features.mqtt.front.packets import Kind
@@ -60,9 +61,9 @@ async def test_a_message_that_cannot_be_retained_is_not_published(world, monkeyp
     assert await listener.payloads(1) == [b"fits"]
 
 
-async def retain_at_once(client, *messages):
+async def publish_at_once(client, *messages, retain=True):
     """Publish pairs of a name and a payload in one write, and return their reason codes."""
-    packets = [publish_packet(*each, packet_id=number, retain=True) for number, each in enumerate(messages, 1)]
+    packets = [publish_packet(*each, packet_id=number, retain=retain) for number, each in enumerate(messages, 1)]
     client.send(b"".join(packets))
     return [(await client.expect(Kind.PUBACK) + b"\0")[2] for _ in messages]
 
@@ -70,7 +71,7 @@ async def retain_at_once(client, *messages):
 async def test_retained_messages_of_one_connection_share_their_log_entries(world):
     sender = await world.connect()
     before = world.metadata.applied_index
-    assert await retain_at_once(sender, *[(f"t/{number % 2}", b"%d" % number) for number in range(40)]) == [0] * 40
+    assert await publish_at_once(sender, *[(f"t/{number % 2}", b"%d" % number) for number in range(40)]) == [0] * 40
     assert world.metadata.applied_index - before < 20
     assert not world.store._reservations.reserved_bytes
     assert await (await world.subscriber("t/#")).payloads(2) == [b"38", b"39"]
@@ -80,10 +81,31 @@ async def test_retained_messages_that_arrive_together_keep_their_order_and_their
     monkeypatch.setattr(retained, "TOPIC_BYTES_MAX", 500)
     listener, sender = await world.subscriber("t/a"), await world.connect()
     sent = [("t/b", b"1"), ("t/a", b"2"), ("t/a", bytes(600)), ("t/a", b"3"), ("t/b", b""), ("t/c", b"4")]
-    assert await retain_at_once(sender, *sent) == [0, 0, Reason.QUOTA_EXCEEDED, 0, 0, 0]
+    assert await publish_at_once(sender, *sent) == [0, 0, Reason.QUOTA_EXCEEDED, 0, 0, 0]
     assert not world.store._reservations.reserved_bytes
     assert await listener.payloads(2) == [b"2", b"3"]
     assert await (await world.subscriber("t/#")).payloads(2) == [b"3", b"4"]
+
+
+@pytest.mark.parametrize("retain", [False, True])
+async def test_a_batch_waits_for_an_overloaded_shard_and_is_stored_once(world, monkeypatch, retain):
+    listener, sender = await world.subscriber("t/#"), await world.connect()
+    assert await sender.publish("t/first", b"first") == 0
+    publish, frames = world.core.forwarding.publish, []
+
+    async def refuse_the_second_frame(principal, frame):
+        frames.append(frame)
+        if len(frames) == 2:
+            raise Refused(Error.OVERLOADED)
+        return await publish(principal, frame)
+
+    monkeypatch.setattr(world.core.forwarding, "publish", refuse_the_second_frame)
+    sent = [(f"t/{number}", b"%02d" % number) for number in range(12)]
+    assert await publish_at_once(sender, *sent, retain=retain) == [0] * 12
+    assert len(frames) > 2
+    payloads = [payload for _, payload in sent]
+    assert sorted(await listener.payloads(13)) == [*payloads, b"first"]
+    assert len(world.stored(layout.RETAINED)) == 12 * retain
 
 
 async def test_a_subscriber_between_the_publish_and_its_retained_copy_gets_the_copy(world, monkeypatch):
