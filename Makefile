@@ -5,15 +5,10 @@ SHELL := bash -euo pipefail
 MAKEFLAGS += --no-builtin-rules
 .DEFAULT_GOAL := help
 
-# A node needs rocksdict, which has wheels only for these versions, and none for free-threaded builds.
-PYTHON_VERSIONS := 3.11 3.12 3.13 3.14
+# A node needs rocksdict, which has no wheels for a later version, or for free-threaded builds.
+PYTHON_VERSION := 3.14
 # .venv gets the first of these that is supported. PYTHON=path chooses one.
-PYTHONS := $(or $(PYTHON),python3 $(addprefix python,$(PYTHON_VERSIONS)))
-PYTHON312 ?= python3.12
-PYTHON313 ?= python3.13
-PYTHON314 ?= python3.14
-# Needs Python 3.12 or newer, so only build/python3* have it. constraints.txt pins the Django of .venv.
-DJANGO_LATEST := 6.1.4
+PYTHONS := $(or $(PYTHON),python3 python$(PYTHON_VERSION))
 BIN := .venv/bin
 # Tests often wait, so two worker processes share a core. More would not pay, because each collects all tests.
 # TEST_PROCESSES=n overrides their number.
@@ -32,13 +27,13 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The tests start hundreds of programs. Without cached bytecode each of them would compile all of TallyMQ.
 export PYTHONDONTWRITEBYTECODE :=
 # The programs that .ci/provision installs.
-export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(CURDIR)/build/go-toolchain/bin:$(CURDIR)/build/nodejs/bin:$(PATH):/usr/local/go/bin
+export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(PATH):/usr/local/go/bin
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
-	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
+	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
-	soak-chaos soak-product static-checks conventions soak-python314 catalogue \
-	figures oldest-drivers agents python312 python313 guard-python312 guard-python313
+	soak-chaos soak-product static-checks conventions catalogue \
+	figures oldest-drivers agents
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -51,8 +46,8 @@ build/sources.txt: FORCE
 
 # A free-threaded build has a version such as 3.14t.
 IS_SUPPORTED := -c 'import sys; sys.exit("%d.%d" % sys.version_info[:2] + sys.abiflags not in sys.argv)' \
-	$(PYTHON_VERSIONS) 2>/dev/null
-NEEDS_PYTHON := A TallyMQ node needs Python $(firstword $(PYTHON_VERSIONS)) to $(lastword $(PYTHON_VERSIONS)), not free-threaded.
+	$(PYTHON_VERSION) 2>/dev/null
+NEEDS_PYTHON := A TallyMQ node needs Python $(PYTHON_VERSION), not free-threaded.
 CHECK_VENV := $(BIN)/python $(IS_SUPPORTED) \
 	|| { echo "$(NEEDS_PYTHON) .venv has another Python: remove .venv, then run make again." >&2; exit 1; }
 
@@ -64,7 +59,6 @@ CHECK_VENV := $(BIN)/python $(IS_SUPPORTED) \
 		problem="$$python lacks the venv module: install it (Debian, Ubuntu: apt-get install $${python##*/}-venv)."; \
 	done; \
 	echo "$$problem" >&2; exit 1
-	@$(BIN)/pip install --quiet --upgrade pip  # The pip bundled with Python 3.11 takes twice as long.
 
 # Source distributions expect their own folder on the path; --use-pep517 makes every pip build them the same way.
 # -qq hides a warning about build/ that only concerns manual installs. Errors are still shown.
@@ -86,32 +80,16 @@ INSTALL := PYTHONSAFEPATH= $(BIN)/pip install -qq --use-pep517 --constraint cons
 	@$(INSTALL) '.[server]'
 	@touch $@
 
-# The latest soupsieve rejects Debian 12's Python 3.11.2, so pip must be free to choose an older one there.
 constraints: .venv/installed ## Upgrade the development tools and pin their versions
 	@$(BIN)/pip install --quiet --use-pep517 --upgrade --upgrade-strategy eager --editable '.[dev]' \
 		--config-settings editable_mode=strict
 	@{ sed -n '/^#/p' constraints.txt; $(BIN)/pip freeze --exclude-editable; } > build/constraints.txt
-	@sed 's/^soupsieve==.*/&; python_full_version >= "3.11.5"/' build/constraints.txt > constraints.txt
+	@mv build/constraints.txt constraints.txt
 
 setup: .venv/installed ## Make .venv with TallyMQ and the development tools
 
 mysqlclient: .venv/installed ## Add mysqlclient to .venv for its tests (needs a C compiler and libmariadb-dev)
 	@PYTHONSAFEPATH= $(BIN)/pip install -qq --constraint constraints.txt mysqlclient
-
-# What tests/sdk imports, without the other development tools.
-SDK_EXTRAS := server,aiomysql,aiosqlite,asyncpg,celery,django-tasks,otel,psycopg,psycopg2,pymysql,sqlalchemy
-SDK_TEST_TOOLS := grpcio-status hypothesis opentelemetry-sdk psutil psycopg-pool pydantic pytest pytest-asyncio \
-	pytest-xdist standardwebhooks
-install_into = PYTHONSAFEPATH= $(BIN)/pip --python build/$(1)/bin/python install -qq --no-compile \
-	--constraint build/$(1)/constraints.txt
-
-# These environments share the development install's links, so create one at a time. The links' folder is named after
-# the version, so each install into .venv updates the path. Run this again after a change to the dependencies.
-python314: ## Create build/python314 for the tests on Python 3.14 (PYTHON314=path); likewise python312 and python313
-python312 python313 python314: python%: .venv/installed
-	@$(PYTHON$*) -m venv --clear --without-pip build/$@
-	@sed 's/^Django==.*/Django==$(DJANGO_LATEST)/' constraints.txt > build/$@/constraints.txt
-	@$(call install_into,$@) --config-settings editable_mode=strict --editable '.[$(SDK_EXTRAS)]' $(SDK_TEST_TOOLS)
 
 oldest-drivers: build/oldest-drivers ## Install the oldest drivers that the extras allow (needs what mysqlclient needs)
 
@@ -123,7 +101,7 @@ build/oldest-drivers: pyproject.toml tests/sdk/catalogue/oldest.py | .venv/insta
 
 agents: build/agents ## Install the tracing agents that the client is tested under
 
-AGENTS := ddtrace==4.16.1 elastic-apm==6.26.3 newrelic==14.1.0 sentry-sdk==3.1.0
+AGENTS := ddtrace==4.18.1 elastic-apm==6.26.3 newrelic==14.5.0 sentry-sdk==3.1.0
 build/agents: Makefile constraints.txt | .venv/installed
 	@rm -rf $@
 	@PYTHONSAFEPATH= $(BIN)/pip install -qq --no-compile --constraint constraints.txt --target $@ $(AGENTS)
@@ -184,16 +162,6 @@ endif
 long-tests: .venv/installed
 	@$(IN_MEMORY) $(PYTEST) -m 'long and not soak and not alone' --durations 12 $(IN_PARALLEL)
 
-# Like a test with a `needs_...` mark, a part is skipped without its environment, except in CI.
-needs = [ -e build/$(1)/bin/python ] || { echo 'Skipped: needs `make $(1)`'; exit $${TALLYMQ_NO_SKIPS:-0}; }
-
-# The guard depends on CPython's structures and on sqlite3, which differ in each version.
-GUARD_FILES = $(sort $(wildcard $(patsubst %,tests/sdk/databases/test_%.py, \
-	*guard* process_wide_changes commits_by_user_code *savepoints rolled_back_*)))
-
-guard-python312 guard-python313: guard-python%: .venv/installed
-	@$(call needs,python$*); $(IN_MEMORY) build/python$*/bin/python $(RUN_PYTEST) $(QUICK) $(GUARD_FILES)
-
 catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=oldest or released)
 	@$(PYTEST) --quiet -rN tests/sdk/catalogue/test_catalogue.py::test_$(or $(WITH),current) $(ARGS)
 
@@ -203,25 +171,18 @@ long-faults: .venv/installed
 long-simulator:
 	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0 --seeds $(SIMULATED_SEEDS)'
 
-soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product mysql newest packaging hosts")
+soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests faults mutants fuzz simulator chaos product mysql newest packaging hosts")
 ifdef ARGS
 	@$(PYTEST) -m soak -rA $(ARGS)
 else
 	@export TEST_CPU_TIMES='$(CURDIR)/build/cpu-times-soak.txt'; : > "$$TEST_CPU_TIMES"; \
 	trap 'PYTHONPATH=. $(BIN)/python -m tests.support.cpu_times "$$TEST_CPU_TIMES"' EXIT; \
-	$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product mysql newest packaging hosts))
+	$(call run_parts,soak,$(or $(PARTS),tests faults mutants fuzz simulator chaos product mysql newest packaging hosts))
 endif
 
 soak-tests: .venv/installed
 	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql and not needs_newest and not needs_packaging' \
 		--ignore tests/hosts --durations 12 $(IN_PARALLEL)
-
-# The quick tests of the SDK, and the guard's slow ones. Python 3.12 and 3.13 get only the guard's quick ones.
-PYTEST314 := build/python314/bin/python $(RUN_PYTEST)
-soak-python314: .venv/installed guard-python312 guard-python313
-	@$(call needs,python314); $(call install_into,python314) mysqlclient; \
-	$(IN_MEMORY) $(PYTEST314) $(QUICK) tests/sdk $(IN_PARALLEL); \
-	$(IN_MEMORY) $(PYTEST314) -m '(long or soak) and not needs_mysql' $(GUARD_FILES) $(IN_PARALLEL)
 
 soak-faults: .venv/installed
 	@$(PYTEST) -m 'soak and alone' -rA tests/cluster
@@ -244,7 +205,7 @@ soak-mysql: mysqlclient build/mysql/bin/mysqld
 ON_NEWEST = $(IN_MEMORY) PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.newest
 
 .PHONY: soak-newest newest-marked newest-libraries newest-python
-soak-newest: .venv/installed ## The libraries on the newest runtimes, databases and frameworks (ARGS="path -k name" selects)
+soak-newest: .venv/installed ## The libraries on the newest databases, and the client on Python 3.15 (ARGS="path -k name" selects)
 ifdef ARGS
 	@$(ON_NEWEST) $(PYTEST) $(ARGS)
 else
@@ -262,6 +223,7 @@ newest-libraries: .venv/installed
 		$(addprefix tests/clients/node/test_package.py::,test_the_adapters_and_the_client test_a_slow_suite)
 
 # The tests of Python's drivers and frameworks use the client in their own process, so pytest runs on that Python too.
+# They include the guard's, which depends on CPython's structures and on sqlite3.
 PYTEST_NEWEST = $(ON_NEWEST) build/python3-newest/bin/python $(RUN_PYTEST)
 newest-python: .venv/installed
 	@$(PYTEST_NEWEST) -m 'not soak' $(IN_PARALLEL) tests/sdk/databases tests/sdk/celery \
@@ -348,8 +310,8 @@ static-checks: lint conventions imports types verify-stubs
 check: static-checks test ## Format, lint, conventions, import contracts, types, stubs fresh, tests
 
 # Generated code needs a runtime at least as new as its generator, so the stubs come from the protoc that matches the
-# client's lower bounds of protobuf and grpcio. It lives outside .venv because it pins protobuf below 5.
-PROTOC_VERSION := 1.62.3
+# client's lower bounds of protobuf and grpcio. It lives outside .venv because it pins protobuf below 7.
+PROTOC_VERSION := 1.75.1
 PROTOC := build/protoc-$(PROTOC_VERSION)
 $(PROTOC): | .venv/installed
 	@PYTHONSAFEPATH= $(BIN)/pip install -qq --no-deps --target $@ grpcio-tools==$(PROTOC_VERSION)

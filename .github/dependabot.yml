@@ -50,8 +50,6 @@ updates:
         update-types: ["version-update:semver-major", "version-update:semver-minor"]
       - dependency-name: "io.opentelemetry:*"
         update-types: ["version-update:semver-major", "version-update:semver-minor"]
-      # Its later versions do not run on Java 17.
-      - dependency-name: com.google.errorprone:error_prone_core
 
   # Each version in go.mod is a lower bound, so these too get only security updates.
   - package-ecosystem: gomod

@@ -11,8 +11,8 @@ from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.sample(1, rest="long")
 
-NEEDS = "needs Python 3.11 to 3.14, not free-threaded"
-VERSION_3_10 = "sys.version_info = (3, 10)"
+NEEDS = "needs Python 3.14, not free-threaded"
+VERSION_3_13 = "sys.version_info = (3, 13)"
 VERSION_3_15 = "sys.version_info = (3, 15)"
 FREE_THREADED = "sys.abiflags = 't'"
 WITHOUT_VENV = "sys.modules['ensurepip'] = None"
@@ -48,13 +48,13 @@ def errors_of_make(folder: Path, *arguments: str) -> str:
 @pytest.mark.parametrize(
     ("pythons", "arguments", "expected"),
     [
-        ({"python3": SUPPORTED, "python3.11": SUPPORTED}, [], "chose python3 for .venv"),
-        ({"python3": VERSION_3_15, "python3.13": SUPPORTED}, [], "chose python3.13 for .venv"),
+        ({"python3": SUPPORTED, "python3.14": SUPPORTED}, [], "chose python3 for .venv"),
+        ({"python3": VERSION_3_15, "python3.14": SUPPORTED}, [], "chose python3.14 for .venv"),
         ({"python3": WITHOUT_VENV, "python3.14": SUPPORTED}, [], "chose python3.14 for .venv"),
         ({"python3": SUPPORTED, "mine": SUPPORTED}, ["PYTHON=mine"], "chose mine for .venv"),
         ({"python3": SUPPORTED, "mine": VERSION_3_15}, ["PYTHON=mine"], NEEDS),
-        ({"python3": VERSION_3_10, "python3.14": FREE_THREADED}, [], NEEDS),
-        ({"python3": VERSION_3_15, "python3.12": WITHOUT_VENV}, [], "apt-get install python3.12-venv"),
+        ({"python3": VERSION_3_13, "python3.14": FREE_THREADED}, [], NEEDS),
+        ({"python3": VERSION_3_15, "python3.14": WITHOUT_VENV}, [], "apt-get install python3.14-venv"),
     ],
 )
 def test_the_first_supported_python_is_chosen(tmp_path, pythons, arguments, expected):

@@ -27,7 +27,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make demo
       - run: make check
 
@@ -43,10 +43,10 @@ jobs:
       LANG: C.UTF-8
     steps:
       - &install-tools
-        name: Install Git, make and Python
+        name: Install Git and make
         run: |
           apt-get update -qq
-          apt-get install -y -qq --no-install-recommends build-essential ca-certificates git procps python3-venv
+          apt-get install -y -qq --no-install-recommends build-essential ca-certificates curl git procps
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - &check-out
         uses: actions/checkout@v5
@@ -58,6 +58,30 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - &install-python
+        uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - &install-go
+        uses: actions/setup-go@v6
+        with:
+          go-version-file: clients/go/go.mod
+          cache: false
+      - &install-node
+        uses: actions/setup-node@v5
+        with:
+          node-version: "26"
+      - &install-java
+        uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
+      - &install-maven
+        name: Install Maven
+        run: |
+          curl -fsSL https://archive.apache.org/dist/maven/maven-3/3.10.3/binaries/apache-maven-3.10.3-bin.tar.gz \
+            | tar -xz -C "$RUNNER_TEMP"
+          echo "$RUNNER_TEMP/apache-maven-3.10.3/bin" >>"$GITHUB_PATH"
       - run: .ci/run
 
   # Weekly, or on request. Each part has its own job, because together they take hours.
@@ -68,7 +92,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, python314, faults, mutants, fuzz, simulator, chaos, product, mysql, newest, packaging, hosts]
+        part: [tests, faults, mutants, fuzz, simulator, chaos, product, mysql, newest, packaging, hosts]
     container: *debian
     env:
       LANG: C.UTF-8
@@ -76,5 +100,10 @@ jobs:
       - *install-tools
       - *check-out
       - *install-micromamba
+      - *install-python
+      - *install-go
+      - *install-node
+      - *install-java
+      - *install-maven
       - run: .ci/provision
       - run: make soak PARTS=${{ matrix.part }}

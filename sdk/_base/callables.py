@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import cast
@@ -34,13 +34,9 @@ def name_of(target: Callable[..., object]) -> str:
 def read_signature(target: Callable[..., object]) -> inspect.Signature:
     """Return a signature, even if its annotations name what only a type checker imports.
 
-    From Python 3.14 on, reading a signature evaluates its annotations. Those that fail become forward references.
+    Reading a signature evaluates its annotations. Those that fail become forward references.
     """
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(target, annotation_format=Format.FORWARDREF)
-    return inspect.signature(target)
+    return inspect.signature(target, annotation_format=Format.FORWARDREF)
 
 
 def accepts(target: Callable[..., object], argument_count: int) -> bool:

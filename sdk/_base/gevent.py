@@ -46,7 +46,7 @@ class GreenletLoop(asyncio.SelectorEventLoop):
         return run
 
     def _swap_thread_state(self) -> None:
-        # Since Python 3.14 the current task, too, belongs to the thread instead of the loop.
+        # The current task, too, belongs to the thread instead of the loop.
         running, current = asyncio._get_running_loop(), None
         if running is not None and (current := asyncio.current_task()) is not None:
             asyncio._leave_task(running, current)

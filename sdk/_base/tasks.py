@@ -58,10 +58,7 @@ async def stop_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
 
 
 def raise_if_cancelled() -> None:
-    """Re-raise a cancellation of the current task that application code swallowed.
-
-    Before Python 3.12, `asyncio.wait_for` can swallow a cancellation too, and database drivers use it.
-    """
+    """Re-raise a cancellation of the current task that application code swallowed."""
     task = asyncio.current_task()
     if task is not None and task.cancelling():
         raise asyncio.CancelledError

@@ -21,7 +21,6 @@ MARIADB = pytest.mark.needs_mariadb
 GO = pytest.mark.needs_go
 JAVA = pytest.mark.needs_java
 NODE = pytest.mark.needs_npm
-PYTHON314 = pytest.mark.needs_python314
 RUN_S = 1_800
 TODAYS = ("clients", "proto", "tests/support", "tests/clients/java/programs")
 """The folders of the copy that are today's. Python's package is installed, so it is today's too."""
@@ -83,7 +82,7 @@ def test_the_readme_and_the_tutorial_run_unchanged(copy, tmp_path):
 @pytest.mark.parametrize(
     "arguments",
     [
-        pytest.param(PYTHON, id="python", marks=[POSTGRES, MARIADB, PYTHON314]),
+        pytest.param(PYTHON, id="python", marks=[POSTGRES, MARIADB]),
         pytest.param(IN_GO, id="go", marks=[POSTGRES, GO]),
         pytest.param(IN_JAVA, id="java", marks=[POSTGRES, MARIADB, JAVA]),
         pytest.param(["tests/clients/node/test_guide.py"], id="node", marks=[POSTGRES, NODE]),

@@ -6,16 +6,17 @@ import shutil
 import signal
 import sqlite3
 import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.support.nodes import Cluster
-from tests.support.paths import PYTHON314, ROOT
+from tests.support.paths import ROOT
 from tests.support.waiting import wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.needs_python314]
+pytestmark = pytest.mark.long
 RUN_S = 120
 FAULTS = """
 import os, signal
@@ -51,7 +52,7 @@ def test_a_task_takes_effect_once_although_the_web_process_and_the_worker_are_ki
     (project / "shop" / "faults.py").write_text(FAULTS)
     with (project / "project" / "settings.py").open("a") as settings:
         settings.write('TASKS["default"]["OPTIONS"]["LEASE_S"] = TALLYMQ["CHECK_AFTER_S"] = 1\n')
-    manage = [PYTHON314, "manage.py"]
+    manage = [sys.executable, "manage.py"]
 
     def ask(sql: str) -> list[tuple]:
         with closing(sqlite3.connect(project / "shop.db", timeout=30)) as connection:

@@ -3,15 +3,13 @@
 from pathlib import Path
 
 from tests.deployment.files import runbook
-from tests.hosts.disks import build_disk, install_debian
-from tests.hosts.product import build_dist, build_image, build_release
+from tests.hosts.disks import build_disk
+from tests.hosts.product import BASE_IMAGE, build_dist, build_image, build_release
 from tests.hosts.steps import build_step
 from tests.support.releases import LATEST_RELEASE
 
 HERE = Path(__file__).parent
-PACKAGES = (
-    "apparmor", "curl", "docker.io", "jq", "openssh-client", "openssh-server", "python3-venv", "systemd-container",
-)  # fmt: skip
+PACKAGES = ("apparmor", "curl", "docker.io", "jq", "openssh-client", "openssh-server", "systemd-container")
 PYTHON = "/opt/tallymq/bin/python"
 CURL = "curl --silent --show-error --fail"
 
@@ -20,7 +18,7 @@ FETCH_COMPOSE = 'micromamba create --yes --quiet --prefix "$OUT" --channel conda
 
 SETUP = r"""
 printf '[global]\nno-index = true\nfind-links = /srv/wheels /srv/previous/wheels\n' >/etc/pip.conf
-python3 -m venv /opt/previous
+python3.14 -m venv /opt/previous
 /opt/previous/bin/pip install "$(echo previous/dist/*.whl)[server]"
 systemctl disable docker.service containerd.service ssh.service
 mkdir -p /etc/docker
@@ -37,12 +35,13 @@ def installation():
 
 def build_host():
     """Return a disk with the programs installed, the latest release in /opt/previous, and the image in /srv."""
-    debian = install_debian("host", PACKAGES)
-    dist = build_dist(debian)
+    dist = build_dist()
     files = {
+        # Debian 12 has no Python 3.14.
+        "/usr/local": BASE_IMAGE / "usr/local",
         "/path/to/dist": dist / "dist",
         "/srv/wheels": dist / "wheels",
-        "/srv/previous": build_release(debian, LATEST_RELEASE),
+        "/srv/previous": build_release(LATEST_RELEASE),
         "/srv/image.tar": build_image(),
         "/usr/local/lib/docker/cli-plugins/docker-compose": build_step("compose", FETCH_COMPOSE) / "bin/docker-compose",
     }

@@ -35,22 +35,19 @@ tar --create --directory "$base" --exclude='*.a' --exclude=./{wheels,var/cache/a
 "${buildah[@]}" push --quiet tallymq "docker-archive:$OUT/image.tar:tallymq:latest"
 """
 
-# The guest's own Python chooses the wheels.
 BUILD_SOURCE = r"""
 "$python" -m build --outdir "$OUT/dist" "$OUT/source"
-"$python" -m pip --python "$debian/usr/bin/python3" download --dest "$OUT/wheels" \
+"$python" -m pip download --dest "$OUT/wheels" \
     --constraint "$OUT/source/constraints.txt" "$(echo "$OUT"/dist/*.whl)[server]"
 rm -r "$OUT/source" "$OUT"/wheels/tallymq-*
 """
 FROM_CHECKOUT = r"""
 python=$1
-debian=$2
-tar --create --exclude=__pycache__ "${@:3}" | tar --extract --one-top-level="$OUT/source"
+tar --create --exclude=__pycache__ "${@:2}" | tar --extract --one-top-level="$OUT/source"
 """
 FROM_COMMIT = r"""
 python=$1
-debian=$2
-git archive "$3" | tar --extract --one-top-level="$OUT/source"
+git archive "$2" | tar --extract --one-top-level="$OUT/source"
 """
 
 
@@ -61,12 +58,12 @@ def build_image():
     return build_step("image", MAKE_IMAGE, BASE_IMAGE, inputs=[*base, *sources]) / "image.tar"
 
 
-def build_dist(debian):
-    """Return a folder with the wheel and the sdist in `dist`, and their dependencies for this Debian in `wheels`."""
+def build_dist():
+    """Return a folder with the wheel and the sdist in `dist`, and their dependencies in `wheels`."""
     sources = [ROOT / name for name in SDIST_SOURCES]
-    return build_step("dist", FROM_CHECKOUT + BUILD_SOURCE, sys.executable, debian, *SDIST_SOURCES, inputs=sources)
+    return build_step("dist", FROM_CHECKOUT + BUILD_SOURCE, sys.executable, *SDIST_SOURCES, inputs=sources)
 
 
-def build_release(debian, commit):
+def build_release(commit):
     """Like `build_dist`, for a released commit."""
-    return build_step("release", FROM_COMMIT + BUILD_SOURCE, sys.executable, debian, commit)
+    return build_step("release", FROM_COMMIT + BUILD_SOURCE, sys.executable, commit)

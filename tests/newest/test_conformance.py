@@ -1,4 +1,4 @@
-"""Each library passes the conformance suite on its newest runtime, with the newest PostgreSQL and MySQL."""
+"""Each library passes the conformance suite with the newest PostgreSQL and MySQL, and Python's on 3.15."""
 
 import pytest
 

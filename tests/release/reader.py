@@ -11,7 +11,7 @@ from tests.support.paths import ROOT
 from tests.support.toolchains import BUILD_S, QUICK_JVM
 
 # What .ci/provision installs into the checkout, where the machine lacks it.
-TOOLS = [ROOT / "build" / name for name in ("go-toolchain", "nodejs", "packaging-tools")]
+TOOLS = [ROOT / "build/packaging-tools"]
 OUR_MAVEN_GROUP = Path.home() / ".m2/repository/example/tallymq"
 
 

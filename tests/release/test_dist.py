@@ -203,7 +203,7 @@ def test_the_reader_has_neither_the_checkout_nor_jars_from_an_earlier_install(re
 
 def test_the_readme(reader, address):
     reader.write("transfer.py", code_with("README.md", "# transfer.py").replace("localhost:7070", address))
-    reader.run(f"python3 -m venv venv\n. venv/bin/activate\n{code_with('README.md', WHEEL)}")
+    reader.run(f"python3.14 -m venv venv\n. venv/bin/activate\n{code_with('README.md', WHEEL)}")
     assert_transfers_once_on_sqlite(reader, "venv/bin/python transfer.py")
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from tests.support import newest
-from tests.support.paths import AGENTS_FOLDER, OLDEST_DRIVERS, PYTHON314, ROOT
+from tests.support.paths import AGENTS_FOLDER, OLDEST_DRIVERS, ROOT
 from tests.support.real_root import root_is_missing
 from tests.support.releases import RELEASES
 
@@ -125,7 +125,6 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_curl": lambda: missing_program("curl") or missing_program("jq"),
     "needs_promtool": lambda: missing_program("promtool"),
     "needs_mysqlclient": lambda: None if importlib.util.find_spec("MySQLdb") else "needs `make mysqlclient`",
-    "needs_python314": lambda: None if PYTHON314.exists() else "needs `make python314`",
     "needs_oldest_drivers": lambda: None if OLDEST_DRIVERS.exists() else "needs `make oldest-drivers`",
     "needs_agents": lambda: None if AGENTS_FOLDER.exists() else "needs `make agents`",
     "needs_release": missing_release,

@@ -3,8 +3,6 @@
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-# Created by `make python314`, with what tests/sdk needs and the latest Django.
-PYTHON314 = ROOT / "build" / "python314" / "bin" / "python"
 # Created by `make oldest-drivers`. On PYTHONPATH it hides the drivers of .venv.
 OLDEST_DRIVERS = ROOT / "build" / "oldest-drivers"
 # Created by `make agents`. In .venv, their pytest plugins would slow down every run.

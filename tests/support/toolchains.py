@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support import newest
 from tests.support.programs import program_path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -65,11 +64,8 @@ def run_go_tool(folder: Path, program: str, *arguments: str, **environment: str)
     With a cold cache, compiling the dependencies takes longer than the tests. So that it happens only once, all callers
     use the race detector's build of each package, and take turns.
     """
-    flags = "-buildvcs=false -race"
-    if newest.IS_ON and folder == GO_LIBRARY / "integration":
-        flags += f" -modfile={newest.GO_MOD}"
     with exclusive("go"):
-        return run(folder, program, *arguments, GOFLAGS=flags, **environment)
+        return run(folder, program, *arguments, GOFLAGS="-buildvcs=false -race", **environment)
 
 
 def compile_maven(project: Path) -> str:

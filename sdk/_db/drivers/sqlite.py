@@ -24,7 +24,7 @@ Assigning them could commit, so they are applied when the transaction ends.
 
 
 def autocommit_of(connection: sqlite3.Connection) -> bool | None:
-    """Return the `autocommit` setting of Python 3.12 and later, or None where `isolation_level` is in control."""
+    """Return the `autocommit` setting, or None where `isolation_level` is in control."""
     setting = getattr(connection, "autocommit", None)
     return setting if isinstance(setting, bool) else None
 
@@ -69,7 +69,7 @@ class SqliteAdapter(Adapter):
     def own(self, connection: sqlite3.Connection) -> None:
         """Leave BEGIN and COMMIT to the steps."""
         if autocommit_of(connection) is False:
-            connection.autocommit = True  # type: ignore[attr-defined]  # new in Python 3.12
+            connection.autocommit = True
         connection.isolation_level = None
 
     def execute(self, connection: sqlite3.Connection, statement: Statement) -> Rows:

@@ -18,8 +18,6 @@ from typing import Any
 
 TARGETS_MAX = 200
 """`gc.get_referrers` compares each reference with each target. Beyond this many, all objects are listed instead."""
-_FROZEN_BY_PYTHON_MAX = 1_000
-"""Python 3.12 counts a few hundred immortal objects as frozen. `gc.freeze()` takes thousands in any program."""
 
 
 def candidates(originals: Mapping[tuple[type, str], Any]) -> list[Any]:
@@ -27,7 +25,7 @@ def candidates(originals: Mapping[tuple[type, str], Any]) -> list[Any]:
 
     A method in Python refers to its function. A method in C refers only to its object, so the objects are found first.
     """
-    if gc.get_freeze_count() > _FROZEN_BY_PYTHON_MAX:
+    if gc.get_freeze_count():
         # `gc.freeze()` hides a connection, but not the methods that were bound later. The list omits what is frozen.
         return _all_methods()
     kinds = {kind for (kind, _name), each in originals.items() if type(each) is MethodDescriptorType}

@@ -64,7 +64,7 @@ class KeysUrl:
     def _tls(self) -> ssl.SSLContext | None:
         if self._ca is None:
             return None
-        # Not the default context, which from Python 3.13 on rejects private CAs that lack some extensions.
+        # Not the default context, which rejects private CAs that lack some extensions.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         try:
             context.load_verify_locations(self._ca)

@@ -61,7 +61,7 @@ class _Server(cygrpc.AioServer):  # type: ignore[misc]
             for request in self._asked:
                 request.cancel()
             await asyncio.gather(*self._asked, *self._arrived, return_exceptions=True)
-            # Since Python 3.12, gather does not yield if all are done, but callbacks may still be about to queue some.
+            # gather does not yield if all are done, but callbacks may still be about to queue some.
             await asyncio.sleep(0)
             self._arrived.clear()
 

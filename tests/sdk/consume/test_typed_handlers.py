@@ -17,7 +17,6 @@ import pytest
 import tallymq
 from tallymq import AsyncTally, ConfigurationError, Retry, Tally
 from tallymq._consume.signature import signature_of
-from tests.support.paths import PYTHON314
 from tests.support.sdk.banks import balance
 from tests.support.waiting import wait_for
 
@@ -198,11 +197,3 @@ async def test_an_async_handler_takes_a_union_of_pydantic_models(memory_broker):
         await tally.publish("t", {"kind": "closed"})
         await memory_broker.until_idle()
     assert seen == [Closed(kind="closed")]
-
-
-@pytest.mark.long
-@pytest.mark.needs_python314
-def test_lazy_annotations_may_name_what_only_a_type_checker_imports(tmp_path):
-    command = [PYTHON314, "-Pm", "pytest", f"--basetemp={tmp_path}", Path(__file__).with_name("lazy_annotations.py")]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
-    assert ran.returncode == 0, ran.stdout + ran.stderr

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import sqlite3
 import sys
 import threading
 import uuid
@@ -20,7 +21,6 @@ from tallymq._base.threads import DaemonThreads
 from tallymq._db.background_sql import BackgroundSql
 from tallymq._db.sources import pools, source_of
 from tallymq._db.steps import Statement
-from tests.support.paths import PYTHON314
 from tests.support.sdk import adapters
 from tests.support.sdk.adapters import SUBTRACT, on_cursor
 from tests.support.sdk.processes import run_program
@@ -243,20 +243,9 @@ def test_a_psycopg2_pool_that_is_not_thread_safe_is_refused():
         source_of(psycopg2.pool.SimpleConnectionPool(0, 1))
 
 
-SQLITE_ROLLS_BACK = """
-import contextlib, json, sqlite3, sys
-from tallymq import Tally
-from tallymq.memory import Broker
-
-connection = sqlite3.connect(sys.argv[1], autocommit=False)
-with Broker() as broker, Tally(broker.url, group="a", checker=f"sqlite:///{sys.argv[1]}") as tally:
-    with contextlib.suppress(sqlite3.IntegrityError), tally.transaction(connection):
-        connection.execute("INSERT OR ROLLBACK INTO account VALUES ('it', 0)")
-print(json.dumps(connection.in_transaction))
-"""
-
-
-@pytest.mark.needs_python314
-@pytest.mark.long
 def test_sqlite_with_autocommit_off_is_still_in_a_transaction_after_it_rolled_back_by_itself(path):
-    assert run_program(PYTHON314, SQLITE_ROLLS_BACK, path) is True
+    connection = sqlite3.connect(path, autocommit=False)
+    with contextlib.closing(connection), Tally("memory://", group="a", checker=f"sqlite:///{path}") as tally:
+        with pytest.raises(sqlite3.IntegrityError), tally.transaction(connection):
+            connection.execute("INSERT OR ROLLBACK INTO account VALUES ('it', 0)")
+        assert connection.in_transaction

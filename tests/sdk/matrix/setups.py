@@ -63,8 +63,6 @@ class Setup:
     """Makes the App from the database's URL."""
     isolation: str = ""
     """The level that PostgreSQL must report inside blocks and handlers."""
-    needs: tuple[str, ...] = ()
-    """What it needs besides its driver."""
     hidden: tuple[str, ...] = ()
     """Modules that the interpreter must not find."""
     refused: str = ""
@@ -272,14 +270,13 @@ def engine_rows(driver, variants):
     return rows(driver, partial(sqlalchemy, DRIVERS[driver].sqlalchemy), variants, prefix="sqlalchemy-")
 
 
-PYTHON314 = {"needs": ("python314",)}
 STRICT = {"isolation": SERIALIZABLE}
 SQLITE = {
     "default": {},
     "manual": {"isolation_level": None},
     "dict-rows": {"row_factory": dict_row, "text_factory": bytes, "isolation_level": "EXCLUSIVE"},
-    "autocommit-on": {"autocommit": True, "row_factory": sqlite3.Row, **PYTHON314},
-    "autocommit-off": {"autocommit": False, **PYTHON314},
+    "autocommit-on": {"autocommit": True, "row_factory": sqlite3.Row},
+    "autocommit-off": {"autocommit": False},
 }
 PSYCOPG = {
     "dict-rows": {"rows": "dict_row", "cursor": "RawCursor"},
@@ -309,12 +306,11 @@ AUTOCOMMIT = {"autocommit": {"isolation_level": "AUTOCOMMIT", "sessions": True, 
 ENGINE_SQLITE = {
     **AUTOCOMMIT,
     "named-parameters": {"paramstyle": "named"},
-    "autocommit-off": {"connect_args": {"autocommit": False}, "sessions": True, **PYTHON314},
+    "autocommit-off": {"connect_args": {"autocommit": False}, "sessions": True},
     "autocommit-on": {
         "connect_args": {"autocommit": True},
         "sessions": True,
         "refused": "autocommit=True",
-        **PYTHON314,
     },
 }
 ENGINE_PYSQLITE = {
@@ -327,7 +323,7 @@ ENGINE_MYSQL = {**AUTOCOMMIT, "serializable": {"isolation_level": "SERIALIZABLE"
 CORE = {"core": {}}
 DJANGO_SQLITE = {
     "immediate": {"transaction_mode": "IMMEDIATE", "timeout": 30},
-    "autocommit-on": {"autocommit": True, "refused": "autocommit", **PYTHON314},
+    "autocommit-on": {"autocommit": True, "refused": "autocommit"},
 }
 DJANGO_POSTGRESQL = {"serializable": {"isolation_level": "SERIALIZABLE", "max_age": 60, **STRICT}}
 DJANGO_PSYCOPG = {**DJANGO_POSTGRESQL, "pool": {"pool": {"min_size": 1}, "server_side_binding": True}}

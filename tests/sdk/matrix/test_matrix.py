@@ -10,7 +10,7 @@ import pytest
 
 from tests.sdk.matrix.program import BINARY
 from tests.sdk.matrix.setups import SETUPS
-from tests.support.paths import PYTHON314, ROOT
+from tests.support.paths import ROOT
 from tests.support.sdk import adapters
 from tests.support.sdk.driver_params import ALL_ADAPTERS, marks_for
 from tests.support.sdk.drivers import DRIVERS, driver_of
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.long
 
 
 def marks(setup):
-    return marks_for(setup.driver.needs + setup.needs)
+    return marks_for(setup.driver.needs)
 
 
 def cases(*, refused):
@@ -28,13 +28,12 @@ def cases(*, refused):
 
 @pytest.fixture(scope="module")
 def observe():
-    """Runs the scenario of a setup; setups that need the same interpreter share its process."""
+    """Runs the scenario of a setup; setups that hide the same modules share a process."""
     processes = {}
 
     def run(name, bank):
         setup = SETUPS[name]
-        python = str(PYTHON314) if "python314" in setup.needs else sys.executable
-        command = (python, "-m", "tests.sdk.matrix.program", *setup.hidden)
+        command = (sys.executable, "-m", "tests.sdk.matrix.program", *setup.hidden)
         if command not in processes or processes[command].poll() is not None:
             options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
             environment = {**os.environ, "PYTHONPATH": str(ROOT)}

@@ -1,7 +1,4 @@
-"""A client closes within its timeout even if application code swallows the cancellation.
-
-Before Python 3.12 this can happen by accident: `asyncio.wait_for`, which drivers use, may lose a cancellation.
-"""
+"""A client closes within its timeout even if application code swallows the cancellation."""
 
 import asyncio
 import threading

@@ -32,7 +32,7 @@ class WebhookFront:
                 f"webhook_targets: only a gateway with a certificate gets the secrets of webhooks; {MAKE_CERTIFICATE}"
             )
         if (ca := EXTRA_CA.of(settings)) is not None:
-            # From Python 3.13 on, the default context would reject a private CA that lacks some extensions.
+            # The default context would reject a private CA that lacks some extensions.
             self._tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
             try:
                 self._tls.load_verify_locations(ca)

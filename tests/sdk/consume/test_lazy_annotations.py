@@ -1,7 +1,4 @@
-"""Tests that only Python 3.14 can import: their annotations name what exists only for a type checker, without quotes.
-
-`test_typed_handlers.py` runs this file.
-"""
+"""Annotations may name what exists only for a type checker, without quotes."""
 
 import functools
 import queue
