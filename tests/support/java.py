@@ -3,7 +3,6 @@
 import shutil
 from pathlib import Path
 
-from tests.support import newest
 from tests.support.programs import program_path
 from tests.support.servers import MySql, Postgres, Server
 from tests.support.toolchains import EXAMPLES, GO_LIBRARY, QUICK_JVM, ROOT, class_path, exclusive, run
@@ -11,7 +10,9 @@ from tests.support.toolchains import EXAMPLES, GO_LIBRARY, QUICK_JVM, ROOT, clas
 LIBRARY = ROOT / "clients/java"
 PROGRAMS = ROOT / "tests/clients/java/programs"
 BOOT_3 = "3.5.16"
-BOOT_4 = newest.PINS["maven"]["boot"] if newest.IS_ON else "4.2.0"
+BOOT_4 = "4.2.1"
+BOOT_3_LIBRARIES = {"mybatis": "3.5.20", "mybatis-spring": "3.0.6", "datasource-micrometer": "1.3.1"}
+"""The lines that go with Boot 3. They replace the properties NAME.version of the test programs."""
 _INSTALLED = LIBRARY / "target/done"
 
 
@@ -36,9 +37,9 @@ def programs_path(boot: str) -> str:
     """Return the class path of the test programs."""
     install_library()
     target = PROGRAMS / "target" / boot
-    versions = newest.PINS["maven"] if newest.IS_ON and boot == BOOT_4 else {"boot": boot}
+    versions = {"boot": boot} | (BOOT_3_LIBRARIES if boot == BOOT_3 else {})
     options = [f"-D{name}.version={version}" for name, version in versions.items()]
-    _build(PROGRAMS, target / "done", [_INSTALLED, newest.PINS_FILE], *options, "compile")
+    _build(PROGRAMS, target / "done", [_INSTALLED, Path(__file__)], *options, "compile")
     return f"{target}/classes:{target}/dependency/*"
 
 

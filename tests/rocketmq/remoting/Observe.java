@@ -87,7 +87,7 @@ public class Observe {
         consumer.setMaxReconsumeTimes(1);
         consumer.subscribe(topic, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            MessageExt message = messages.get(0);
+            MessageExt message = messages.getFirst();
             boolean fails = topic.equals(TOPIC) && message.getTags().equals("failing");
             consumed.put(message.getTags(), message);
             note(role.apply(message) + message.getTags(), message);

@@ -10,9 +10,10 @@
   <artifactId>tallymq-test-programs</artifactId>
 
   <properties>
-    <boot.version>4.2.0</boot.version>
-    <mybatis.version>3.5.19</mybatis.version>
-    <mybatis-spring.version>3.0.5</mybatis-spring.version>
+    <boot.version>4.2.1</boot.version>
+    <mybatis.version>3.6.0</mybatis.version>
+    <mybatis-spring.version>4.1.0</mybatis-spring.version>
+    <datasource-micrometer.version>2.3.1</datasource-micrometer.version>
   </properties>
 
   <dependencyManagement>
@@ -94,7 +95,7 @@
     <dependency>
       <groupId>com.alibaba</groupId>
       <artifactId>druid</artifactId>
-      <version>1.2.27</version>
+      <version>1.2.28</version>
     </dependency>
     <dependency>
       <groupId>com.google.code.gson</groupId>
@@ -119,7 +120,7 @@
     <dependency>
       <groupId>net.ttddyy.observation</groupId>
       <artifactId>datasource-micrometer</artifactId>
-      <version>1.1.2</version>
+      <version>${datasource-micrometer.version}</version>
     </dependency>
     <!-- The versions that rocketmq-spring 2.3.6 brings. -->
     <dependency>

@@ -199,7 +199,7 @@ public class Driver {
       consumer.registerMessageListener(
           (MessageListenerOrderly)
               (messages, context) ->
-                  handle(messages.get(0), command)
+                  handle(messages.getFirst(), command)
                       ? ConsumeOrderlyStatus.SUCCESS
                       : ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT);
     } else {
@@ -207,7 +207,7 @@ public class Driver {
           (MessageListenerConcurrently)
               (messages, context) -> {
                 context.setDelayLevelWhenNextConsume(1);
-                return handle(messages.get(0), command)
+                return handle(messages.getFirst(), command)
                     ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS
                     : ConsumeConcurrentlyStatus.RECONSUME_LATER;
               });

@@ -50,7 +50,7 @@ public final class Load {
     List<String> endpoints = List.of(arguments).subList(3, arguments.length);
     List<TransactionMQProducer> producers = new ArrayList<>();
     for (String endpoint : endpoints) producers.add(producer(endpoint, "producer-" + producers.size()));
-    List<MessageQueue> queues = queues(producers.get(0), topic);
+    List<MessageQueue> queues = queues(producers.getFirst(), topic);
     for (int number = 0; number < Integer.parseInt(arguments[1]); number++) {
       TransactionMQProducer producer = producers.get(number % producers.size());
       start(() -> {
@@ -59,7 +59,7 @@ public final class Load {
     }
     start(() -> {
       for (; !consuming; Thread.sleep(100)) {
-        if (!paused) stored = end(producers.get(0), queues);
+        if (!paused) stored = end(producers.getFirst(), queues);
       }
     });
     for (var input = new Scanner(System.in); input.hasNextLine(); ) {
@@ -69,7 +69,7 @@ public final class Load {
         consuming = true;
         for (String endpoint : endpoints) start(() -> consume(endpoint, topic, stored));
       }
-      System.out.println("counts " + (consuming ? CONSUMED.sum() : end(producers.get(0), queues)) + " " + FAILED.sum());
+      System.out.println("counts " + (consuming ? CONSUMED.sum() : end(producers.getFirst(), queues)) + " " + FAILED.sum());
     }
     Runtime.getRuntime().halt(0);
   }
@@ -137,7 +137,7 @@ public final class Load {
   private static void consume(String endpoint, String topic, long backlog) throws Exception {
     for (int round = 0; ; round++) {
       var seen = new LongAdder();
-      var consumer = new DefaultMQPushConsumer("readers-" + Thread.currentThread().getId() + "-" + round);
+      var consumer = new DefaultMQPushConsumer("readers-" + Thread.currentThread().threadId() + "-" + round);
       consumer.setNamesrvAddr(endpoint);
       consumer.setInstanceName(consumer.getConsumerGroup());
       consumer.setMqClientApiTimeout(20_000);

@@ -58,7 +58,7 @@ public final class Orderly {
       int account = Integer.parseInt(key);
       MessageQueue queue = queues.get(account % queues.size());
       byte[] body = ByteBuffer.allocate(Long.BYTES + Integer.BYTES).putLong(nextId++).putInt(account).array();
-      List<Message> batch = backlog.computeIfAbsent(queue, unused -> new ArrayList<>());
+      List<Message> batch = backlog.computeIfAbsent(queue, _ -> new ArrayList<>());
       batch.add(new Message(queue.getTopic(), body));
       if (batch.size() == SENT_AT_ONCE) producer.send(backlog.remove(queue), queue);
     }

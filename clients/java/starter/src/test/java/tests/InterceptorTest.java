@@ -118,6 +118,6 @@ class InterceptorTest {
             TestTally tally = context.getBean(TestTally.class);
             failures.add(catchThrowable(() -> tally.deliver(Message.of("orders", body))));
         });
-        return failures.get(0);
+        return failures.getFirst();
     }
 }

@@ -39,7 +39,7 @@ final class Nodes extends NameResolverProvider {
 
       @Override
       public String getServiceAuthority() {
-        return addresses.get(0);
+        return addresses.getFirst();
       }
 
       @Override

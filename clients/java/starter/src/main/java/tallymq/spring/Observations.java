@@ -26,8 +26,8 @@ record Observations(ObservationRegistry registry) {
             for (int index = 0; index < traced.size(); index++) {
                 observations.add(sending(traced, index).start());
             }
-            Observation current = observations.isEmpty() ? Observation.NOOP : observations.get(0);
-            try (Observation.Scope scope = current.openScope()) {
+            Observation current = observations.isEmpty() ? Observation.NOOP : observations.getFirst();
+            try (var _ = current.openScope()) {
                 send.accept(traced);
             }
         } catch (RuntimeException | Error error) {
@@ -56,7 +56,7 @@ record Observations(ObservationRegistry registry) {
                 Observation observation = handling(options, delivery);
                 latest = observation;
                 observation.start();
-                try (Observation.Scope scope = observation.openScope()) {
+                try (var _ = observation.openScope()) {
                     work.proceed();
                 } catch (Exception | Error error) {
                     boolean isDecline = options.isSagaParticipant() && error instanceof DeclineException;
@@ -74,7 +74,7 @@ record Observations(ObservationRegistry registry) {
                 Observation observation = latest;
                 if (observation != null) {
                     // It has stopped with the transaction, but its scope still gives the line the span's ids.
-                    try (Observation.Scope scope = observation.openScope()) {
+                    try (var _ = observation.openScope()) {
                         log.run();
                     }
                 } else {

@@ -25,7 +25,7 @@ final class ScopedListeners implements BeanPostProcessor {
         if (bean instanceof Advised && ScopedProxyUtils.isScopedTarget(name)) {
             Class<?> type = AopProxyUtils.ultimateTargetClass(bean);
             listenersByType
-                    .computeIfAbsent(type, unused -> BeanMethod.select(type, ListenerScanner::isListener))
+                    .computeIfAbsent(type, _ -> BeanMethod.select(type, ListenerScanner::isListener))
                     .forEach(method -> Tries.watch(bean, type, method));
         }
         return bean;

@@ -107,7 +107,7 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
     }
 
     void send(Message message) {
-        observations.publish(List.of(message), traced -> engine.send(Encoded.of(traced.get(0), json.writer())));
+        observations.publish(List.of(message), traced -> engine.send(Encoded.of(traced.getFirst(), json.writer())));
     }
 
     boolean flush(Duration timeout) {

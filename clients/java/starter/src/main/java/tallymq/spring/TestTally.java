@@ -42,7 +42,7 @@ import tallymq.internal.receiving.SagaCall;
  * <pre>{@code
  * payments.pay("lilei", "hanmeimei", 100);
  * assertThat(tally.published()).extracting(Message::payload).containsExactly(new Transfer("hanmeimei", 100));
- * tally.deliver(tally.published().get(0));
+ * tally.deliver(tally.published().getFirst());
  * }</pre>
  *
  * <p>It follows Spring's transactions, and requires one if the context has a transaction manager.

@@ -218,7 +218,7 @@ public final class Conformance {
     }
 
     private Script register(String id, Thread thread, boolean hangs) {
-        return open.computeIfAbsent(id, unused -> new Script(id, thread, hangs, new LinkedBlockingQueue<>()));
+        return open.computeIfAbsent(id, _ -> new Script(id, thread, hangs, new LinkedBlockingQueue<>()));
     }
 
     private void send(String id) {

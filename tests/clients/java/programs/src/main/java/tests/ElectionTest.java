@@ -30,7 +30,7 @@ class ElectionTest {
             Runnable caller = () -> keepSending(app);
             Collections.nCopies(3, caller).forEach(threads::execute);
             awaitMessages();
-            nodes.get(0).destroyForcibly();
+            nodes.getFirst().destroyForcibly();
             awaitMessages();
             assertThat(failures).isEmpty();
             nodes.get(1).destroyForcibly();

@@ -250,7 +250,7 @@ final class Situations {
         return () -> {
             try {
                 work.run();
-            } catch (Exception ignored) {
+            } catch (Exception _) {
                 // Only the rows and the messages are judged.
             }
         };

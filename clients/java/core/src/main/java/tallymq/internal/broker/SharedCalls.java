@@ -85,7 +85,7 @@ final class SharedCalls {
 
     private <Q, R, B, S> ListenableFuture<?> send(BatchMethod<Q, R, B, S> method, List<Member<Q, R>> members) {
         // It has the newest token and the latest deadline.
-        Member<Q, R> last = members.get(members.size() - 1);
+        Member<Q, R> last = members.getLast();
         if (members.size() == 1) {
             return last.sendAlone(0);
         }

@@ -65,7 +65,7 @@ public final class TokenFile implements Supplier<String> {
             }
             List<MatchResult> printed = PRINTED.matcher(text).results().toList();
             if (printed.size() == 1) {
-                return printed.get(0).group(1);
+                return printed.getFirst().group(1);
             }
             if (text.chars().anyMatch(each -> each <= ' ' || each > '~' || each == '"')) {
                 throw new IOException(path + " must hold one access key or JWT, without quotes or other text");

@@ -99,7 +99,7 @@ final class Attempt {
         if (transaction != null) {
             try {
                 transaction.connection().close();
-            } catch (SQLException | RuntimeException expected) {
+            } catch (SQLException | RuntimeException _) {
                 // The pool cannot reset an aborted connection, and discards it.
             }
             transaction.end();

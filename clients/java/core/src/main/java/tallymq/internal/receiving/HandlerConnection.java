@@ -101,6 +101,7 @@ final class HandlerConnection {
         return result instanceof Statement ? proxy(method.getReturnType(), forwardTo(result)) : result;
     }
 
+    @SuppressWarnings("ReferenceEquality") // This is the proxy's own equals.
     private InvocationHandler forwardTo(Object target) {
         return (proxy, method, arguments) -> {
             try {

@@ -87,20 +87,21 @@ public final class Interception {
      * use no attempt, whatever an interceptor makes of it.
      */
     private static boolean isFinal(Outcome outcome) {
-        if (outcome instanceof Outcome.Failed failed) {
-            return failed.error() instanceof RejectException
-                    || failed.error() instanceof StaleDeliveryException
-                    || failed.error() instanceof BlockedException;
-        }
-        return outcome instanceof Outcome.Applied;
+        return switch (outcome) {
+            case Outcome.Applied _ -> true;
+            case Outcome.Failed(Throwable error) ->
+                error instanceof RejectException
+                        || error instanceof StaleDeliveryException
+                        || error instanceof BlockedException;
+            case Outcome.Outage _ -> false;
+        };
     }
 
     private static void throwUnlessApplied(Outcome outcome) throws Exception {
-        if (outcome instanceof Outcome.Failed failed) {
-            throw asException(failed.error());
-        }
-        if (outcome instanceof Outcome.Outage outage) {
-            throw asException(outage.error());
+        switch (outcome) {
+            case Outcome.Applied _ -> {}
+            case Outcome.Failed(Throwable error) -> throw asException(error);
+            case Outcome.Outage(Throwable error) -> throw asException(error);
         }
     }
 

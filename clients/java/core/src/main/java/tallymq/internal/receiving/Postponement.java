@@ -31,7 +31,7 @@ record Postponement(Received message, Duration delay, Deadline due, CompletableF
         var calls = new ArrayList<List<Postponement>>();
         var call = new ArrayList<Postponement>();
         for (Postponement next : sorted) {
-            if (calls.isEmpty() || !call.get(0).mayWaitFor(next.delay)) {
+            if (calls.isEmpty() || !call.getFirst().mayWaitFor(next.delay)) {
                 call = new ArrayList<>();
                 calls.add(call);
             }

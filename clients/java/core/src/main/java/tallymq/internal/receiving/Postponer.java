@@ -63,7 +63,7 @@ final class Postponer {
                 .whenCompleteAsync(
                         (reply, error) -> {
                             if (error == null && !reply.getDelayed()) {
-                                Received first = members.get(0).message();
+                                Received first = members.getFirst().message();
                                 problems.logRarely(Level.ERROR, TOO_OLD, first.toString());
                             }
                             leases.forget(receipts, error);

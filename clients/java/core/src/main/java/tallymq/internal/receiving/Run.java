@@ -21,8 +21,8 @@ final class Run {
     private volatile CompletableFuture<?> acknowledged = CompletableFuture.completedFuture(true);
 
     Run(List<Received> messages, Duration lease) {
-        key = messages.get(0).runKey();
-        isSuspect = messages.get(0).raw().getSuspect();
+        key = messages.getFirst().runKey();
+        isSuspect = messages.getFirst().raw().getSuspect();
         waiting = new ArrayDeque<>(messages);
         firstLeaseEnd = Deadline.after(lease);
     }

@@ -43,8 +43,8 @@ final class SagaFailures {
         // Only an action can be declined. The other phases must stay able to run.
         boolean isAction = command.phase() == Phase.ACTION;
         Outcome outcome = attempt.apply(call);
-        if (isAction && outcome instanceof Outcome.Failed failed && failed.error() instanceof DeclineException) {
-            outcome = attempt.apply(call.declining(reasonOf(failed.error())));
+        if (isAction && outcome instanceof Outcome.Failed(DeclineException declined)) {
+            outcome = attempt.apply(call.declining(reasonOf(declined)));
         }
         if (!(outcome instanceof Outcome.Failed last) || !Outcome.makesDeadLetter(call.message, last.error())) {
             return outcome;

@@ -99,6 +99,6 @@ final class MarkerCleaner {
     }
 
     private static String nextPage(List<String> page) {
-        return page.size() < Sql.IDS_MAX ? "" : page.get(page.size() - 1);
+        return page.size() < Sql.IDS_MAX ? "" : page.getLast();
     }
 }

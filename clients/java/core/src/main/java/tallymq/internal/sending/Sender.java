@@ -78,7 +78,7 @@ public final class Sender {
             throw new TallyException("The connection is in auto-commit mode, so it has no transaction to publish in.");
         }
         Sql sql = database.in(transaction);
-        transaction.verifyBy(unused -> sql.verifyNotAborted());
+        transaction.verifyBy(_ -> sql.verifyNotAborted());
         if (relay) {
             for (Encoded encoded : messages) {
                 new RelayTable(sql).insert(encoded, transaction.nextDerivation(encoded.message()));

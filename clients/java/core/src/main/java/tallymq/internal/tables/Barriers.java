@@ -19,7 +19,7 @@ public record Barriers(Sql sql, String group, String topic) {
     public boolean insert(OwnRows own, String step, String state) throws SQLException {
         String row = "(step_id, consumer_group, topic, state) VALUES (?, ?, ?, ?)";
         return own.runAlone(List.of(sql.insertion(TableKey.BARRIERS, row, step, group, topic, state)))
-                        .get(0)
+                        .getFirst()
                         .changed()
                 == 1;
     }
@@ -27,7 +27,10 @@ public record Barriers(Sql sql, String group, String topic) {
     /** Returns false unless the step was done. */
     public boolean leaveDone(OwnRows own, String step, String state) throws SQLException {
         String update = "UPDATE tallymq_barrier SET state = ? WHERE step_id = ? AND state = 'done'";
-        return own.runAlone(List.of(Command.update(update, state, step))).get(0).changed() == 1;
+        return own.runAlone(List.of(Command.update(update, state, step)))
+                        .getFirst()
+                        .changed()
+                == 1;
     }
 
     public void setDetail(String step, String detail) throws SQLException {
@@ -40,7 +43,7 @@ public record Barriers(Sql sql, String group, String topic) {
         List<Sql.Row> rows = sql.isPostgres()
                 ? sql.rows(query, step)
                 : own.runAlone(List.of(Command.query(query + " FOR UPDATE", step)))
-                        .get(0)
+                        .getFirst()
                         .rows();
         if (rows.isEmpty()) {
             new Schema(sql).requireUnfiltered("tallymq_barrier");
@@ -54,7 +57,7 @@ public record Barriers(Sql sql, String group, String topic) {
                 "pruned-" + Hashing.sha256().hashString(group, UTF_8).toString().substring(0, 32);
         List<String> found = sql.column("SELECT state FROM tallymq_barrier WHERE step_id = ?", id);
         if (!found.isEmpty()) {
-            return found.get(0);
+            return found.getFirst();
         }
         // A pruner stores a horizon before any watermark, so only then can a policy be hiding one.
         if (sql.isPostgres() && sql.exists("SELECT 1 FROM tallymq_pruned WHERE consumer_group = ? LIMIT 1", group)) {

@@ -42,7 +42,7 @@ public final class Database {
         this.failFast = failFast;
         this.source = source;
         this.pool = new Pool(source);
-        try (var untraced = new Untraced();
+        try (var _ = new Untraced();
                 Connection connection = source.getConnection()) {
             String product = connection.getMetaData().getDatabaseProductName();
             isPostgres = product.equals("PostgreSQL");
@@ -63,7 +63,7 @@ public final class Database {
 
     /** Tries what a filter or a proxy that parses SQL may refuse. */
     private static boolean acceptsMerged(Sql sql) {
-        try (var rolledBack = new TransactionScope(sql.connection())) {
+        try (var _ = new TransactionScope(sql.connection())) {
             if (sql.isPostgres()) {
                 Command probe = Command.query("SELECT 1 FROM (SELECT 1) AS one WHERE current_database() <> ''");
                 sql.runAll(List.of(probe, probe));
@@ -88,7 +88,7 @@ public final class Database {
 
     /** Some take that right away, so that a query cannot change the tenant of row-level security. */
     private static boolean allowsSetConfig(Sql sql) {
-        try (var rolledBack = new TransactionScope(sql.connection())) {
+        try (var _ = new TransactionScope(sql.connection())) {
             sql.row("SELECT set_config('tallymq.lock_timeout', '', true)");
             return true;
         } catch (SQLException error) {
@@ -163,7 +163,7 @@ public final class Database {
                 throw error;
             }
         }
-        try (var untraced = new Untraced();
+        try (var _ = new Untraced();
                 Connection connection = source.getConnection();
                 Restore networkTimeout = limitSilence(connection);
                 var rolledBack = new TransactionScope(connection)) {
@@ -189,7 +189,7 @@ public final class Database {
     }
 
     private <T> T run(Query<T> query, boolean locksRows) {
-        try (var untraced = new Untraced();
+        try (var _ = new Untraced();
                 Connection connection = source.getConnection()) {
             try {
                 T result = transact(connection, query, locksRows);

@@ -42,7 +42,7 @@ public record Horizons(Sql sql, String group, String topic) {
         String query = "SELECT queue, before_ms FROM " + qualifier + "tallymq_pruned WHERE " + OWN + locking;
         Sql.Result found = new Schema(sql)
                 .runUnfiltered("tallymq_pruned", List.of(Command.query(query, group, topic)))
-                .get(0);
+                .getFirst();
         return found.rows().stream().collect(Collectors.toMap(row -> row.number(0), row -> row.number(1)));
     }
 

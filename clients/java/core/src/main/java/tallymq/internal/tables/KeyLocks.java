@@ -70,7 +70,7 @@ public record KeyLocks(Sql sql, String group, String topic) {
         if (!sql.isPostgres()) {
             return new Locked(highest.number(0), highest.text(1));
         }
-        Sql.Row raised = results.get(0).row();
+        Sql.Row raised = results.getFirst().row();
         boolean isSerializable = raised.text(1).equals("serializable");
         return new Locked(
                 Math.max(raised.number(0), isSerializable ? watermarkAtSerializable(own, queue) : highest.number(0)),
@@ -110,7 +110,7 @@ public record KeyLocks(Sql sql, String group, String topic) {
                 watermarks.merge(row.number(1), row.number(2), Math::max);
             }
         }
-        String next = page.size() < Sql.IDS_MAX ? "" : page.get(page.size() - 1).text(0);
+        String next = page.size() < Sql.IDS_MAX ? "" : page.getLast().text(0);
         return new Page(old, beforeMs, watermarks, next);
     }
 

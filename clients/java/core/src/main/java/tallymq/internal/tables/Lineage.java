@@ -92,7 +92,7 @@ public record Lineage(Sql sql, String own) {
                     "(producer_group, owner, token, until_ms) VALUES (?, ?, " + now + ", " + now + ")",
                     name,
                     kind);
-        } else if (Math.abs(ages.get(0).number(0)) >= RENEW_AFTER_MS) {
+        } else if (Math.abs(ages.getFirst().number(0)) >= RENEW_AFTER_MS) {
             sql.update("UPDATE tallymq_relay SET until_ms = " + now + " WHERE producer_group = ?", name);
         }
     }

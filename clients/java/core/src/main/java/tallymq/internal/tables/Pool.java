@@ -51,7 +51,7 @@ public final class Pool {
         }
         try (var statement = connection.createStatement()) {
             statement.execute("SELECT 1");
-        } catch (SQLException | RuntimeException expected) {
+        } catch (SQLException | RuntimeException _) {
             // HikariCP learns of the abort only from such an error.
         }
     }
@@ -109,7 +109,7 @@ public final class Pool {
     private int tomcatSize() {
         try {
             Class<?> type = Class.forName(TOMCAT_CONNECTION);
-            try (var untraced = new Untraced();
+            try (var _ = new Untraced();
                     Connection connection = source.getConnection()) {
                 Object pooled = connection.unwrap(type);
                 if (type.isInstance(pooled)) {

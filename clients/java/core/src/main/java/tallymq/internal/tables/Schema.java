@@ -33,7 +33,7 @@ public record Schema(Sql sql) {
         var columnsByIndex = new HashMap<String, Set<String>>();
         for (Sql.Row row : sql.rows(query, key.table)) {
             columnsByIndex
-                    .computeIfAbsent(row.text(0), unused -> new HashSet<>())
+                    .computeIfAbsent(row.text(0), _ -> new HashSet<>())
                     .add(row.text(1).toLowerCase(Locale.ROOT));
         }
         if (columnsByIndex.containsValue(Set.of(key.columns.split(", ")))) {
@@ -68,7 +68,7 @@ public record Schema(Sql sql) {
         var commands = new ArrayList<>(List.of(Command.query(hides, table, table)));
         commands.addAll(queries);
         List<Sql.Result> results = sql.runAll(commands);
-        if (!results.get(0).rows().isEmpty()) {
+        if (!results.getFirst().rows().isEmpty()) {
             throw new SQLException("Row-level security may hide rows of " + table + ". Give the role BYPASSRLS.");
         }
         return results.subList(1, results.size());

@@ -148,7 +148,7 @@ public record Sql(Connection connection, boolean isPostgres, boolean mayMerge) {
     boolean isReplicating() throws SQLException {
         List<Row> onMariaDb = rows("SHOW GLOBAL STATUS LIKE 'Slaves_running'");
         if (!onMariaDb.isEmpty()) {
-            return onMariaDb.get(0).number(1) > 0;
+            return onMariaDb.getFirst().number(1) > 0;
         }
         return exists("""
                 SELECT 1 FROM performance_schema.replication_applier_status

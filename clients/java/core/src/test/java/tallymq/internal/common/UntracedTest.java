@@ -16,7 +16,7 @@ class UntracedTest {
     }
 
     private static SpanContext parentInOneUse() {
-        try (var untraced = new Untraced()) {
+        try (var _ = new Untraced()) {
             return Span.current().getSpanContext();
         }
     }

@@ -64,7 +64,7 @@ class UnconfirmedTest {
             hasty.send(id, 10 << 10, () -> {});
             hasty.giveUp(id);
         }
-        Thread.sleep(checksMayTake.plusMillis(10).toMillis()); // The outage outlasts that time.
+        Thread.sleep(checksMayTake.plusMillis(10)); // The outage outlasts that time.
         hasty.confirm("kept");
         assertThat(hasty.flush(FOR_EVER)).isFalse();
     }
