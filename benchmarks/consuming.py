@@ -238,7 +238,7 @@ async def end_to_end(
     return window.summary(taken, cpu)
 
 
-async def drain(call: "grpc.aio.StreamStreamCall[bytes, bytes]") -> None:
+async def drain(call: grpc.aio.StreamStreamCall[bytes, bytes]) -> None:
     """Read the replies of a produce stream. Raises RuntimeError at the first error."""
     while (encoded := await call.read()) is not grpc.aio.EOF:
         reply = messaging_pb2.ProduceReply.FromString(encoded)

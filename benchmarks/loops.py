@@ -3,14 +3,12 @@
 import asyncio
 import selectors
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import uvloop
 
-T = TypeVar("T")
 
-
-def run_generator(load: Coroutine[Any, Any, T], *, by_clock: bool) -> T:
+def run_generator[T](load: Coroutine[Any, Any, T], *, by_clock: bool) -> T:
     """Run the load. `by_clock` means that operations start on a schedule and are timed from it.
 
     That needs `select`, which has microsecond timers. uvloop and asyncio's default selector round to milliseconds.

@@ -168,7 +168,7 @@ def figures_of(name: str, summary: Mapping[str, Any], used: Used, closed: bool, 
     )
 
 
-def expect(load: "subprocess.Popen[str]", word: str) -> None:
+def expect(load: subprocess.Popen[str], word: str) -> None:
     """Read a line from the load generator. Raises RuntimeError unless it is `word`."""
     assert load.stdout is not None
     line = load.stdout.readline()

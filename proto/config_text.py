@@ -42,7 +42,7 @@ def read_toml(file: Path) -> tuple[dict[str, Any], str]:
         return tomllib.loads(text, parse_float=str), text
     except tomllib.TOMLDecodeError as error:
         raise ParseError(f"{file}, {_syntax(str(error), text)}") from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ParseError(f"{file}: a value is too long or too deeply nested") from None
 
 

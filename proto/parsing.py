@@ -222,5 +222,5 @@ def _unix_ms(text: str) -> float | None:
 def _local_ms(text: str) -> float | None:
     try:
         return timestamps.to_datetime(text).timestamp() * 1_000
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

@@ -106,7 +106,7 @@ def zone_named(name: str) -> tzinfo | None:
     """Return the zone of an IANA name, or None if there is none."""
     try:
         return UTC if name.upper() == "UTC" else ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         return None
 
 

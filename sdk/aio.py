@@ -7,7 +7,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from tallymq.admin import AsyncAdmin
     from tallymq.sagas.definition import AsyncSaga, SagaOptions
     from tallymq.sagas.progress import Step
-
-Result = TypeVar("Result")
 
 
 class AsyncTally(Registry):
@@ -550,7 +548,7 @@ class AsyncTally(Registry):
         elif self._opening is None:
             self._pid = os.getpid()
 
-    async def _drive(self, flow: Flow[Result], begun: bool = False) -> Result:
+    async def _drive[Result](self, flow: Flow[Result], begun: bool = False) -> Result:
         """Run a flow on this loop."""
         runtime = await self._opened(begun)
         return await run_async(flow, lambda call: call.on(runtime))

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from tallymq.admin import Admin
     from tallymq.sagas.definition import Saga, SagaOptions
     from tallymq.sagas.progress import Step
-
-Result = TypeVar("Result")
 
 
 class Tally(Registry):
@@ -545,7 +543,7 @@ class Tally(Registry):
     ) -> None:
         self.close()
 
-    def _drive(self, flow: Flow[Result]) -> Result:
+    def _drive[Result](self, flow: Flow[Result]) -> Result:
         """Run a flow: its engine calls on the engine's thread, and its database calls on the caller's thread."""
         return run(flow, self._host.serve)
 

@@ -16,12 +16,9 @@ TallyError
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import BY_NAME, CLIENT_BY_NAME, REFUSALS, Error, Refusal
-
-ErrorT = TypeVar("ErrorT", bound="TallyError")
 
 OVERSIZE = "SERVER: Received message larger than max"
 """The start of gRPC's error for an oversized request. It carries no error code of ours; the request did not run."""
@@ -63,7 +60,7 @@ class TallyError(Exception):
         return f"{text} {self.hint}" if self.hint else text
 
 
-def _row(row: Refusal) -> Callable[[type[ErrorT]], type[ErrorT]]:
+def _row[ErrorT: TallyError](row: Refusal) -> Callable[[type[ErrorT]], type[ErrorT]]:
     """Return a class decorator that copies the attributes from a row of the error table."""
 
     def fill(error_class: type[ErrorT]) -> type[ErrorT]:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import fields
 from datetime import timedelta
 from numbers import Real
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from tallymq._base import tracing
 from tallymq._base.flows import Flow
@@ -49,10 +49,7 @@ class _HeldMessage(Message):
         return hasattr(self, "_hold") and self._hold.is_suspect
 
 
-Held = TypeVar("Held", bound=_HeldMessage)
-
-
-def _held(kind: type[Held], taken: tuple[Message, Hold], spec: PullSpec, began_ns: int) -> Held:
+def _held[Held: _HeldMessage](kind: type[Held], taken: tuple[Message, Hold], spec: PullSpec, began_ns: int) -> Held:
     message, hold = taken
     if (spans := tracing.active()) is not None:
         spans.received(message, spec.consumer.group, began_ns)

@@ -10,12 +10,10 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, TypedDict, TypeVar, overload
+from typing import Any, Literal, NamedTuple, TypedDict, overload
 
 from tallymq.exceptions import ConfigurationError, DecodeError
 from tallymq.proto import parsing
-
-Result = TypeVar("Result")
 
 Body = bytes | str | object
 """A message body: bytes as they are, a string as UTF-8, anything else as JSON (see docs/guides/bodies.md)."""
@@ -414,7 +412,7 @@ class _Readable:
             raise DecodeError(f"The body of message {self.id} is not UTF-8: {error.reason}.") from error
 
     @overload
-    def as_(self, target: type[Result], /) -> Result: ...
+    def as_[Result](self, target: type[Result], /) -> Result: ...
 
     @overload
     def as_(self, target: object, /) -> Any: ...  # noqa: ANN401 - a union or another annotation that is not a class

@@ -78,7 +78,7 @@ class Leader:
         self._segment.append(frames)
 
 
-async def transact(leader: Leader, context: "grpc.aio.ServicerContext[bytes, bytes]") -> None:
+async def transact(leader: Leader, context: grpc.aio.ServicerContext[bytes, bytes]) -> None:
     """One stream of prepare and commit frames."""
     answers: asyncio.Queue[bytes | None] = asyncio.Queue()
 
@@ -120,7 +120,7 @@ async def lead(path: Path, follower_ports: list[int]) -> None:
         await asyncio.get_running_loop().create_connection(lambda link=link: link, "127.0.0.1", port)
         leader.followers.append(link)
 
-    async def serve(requests: AsyncIterator[bytes], context: "grpc.aio.ServicerContext[bytes, bytes]") -> None:
+    async def serve(requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext[bytes, bytes]) -> None:
         await transact(leader, context)
 
     server = grpc.aio.server(options=[("grpc.max_receive_message_length", FRAME_BYTES_MAX)])

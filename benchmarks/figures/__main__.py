@@ -58,7 +58,7 @@ def run(command: list[str]) -> list[str]:
     return printed.splitlines()
 
 
-def end_group(process: "subprocess.Popen[bytes]") -> None:
+def end_group(process: subprocess.Popen[bytes]) -> None:
     """Let a benchmark remove its files, and kill what it leaves: a stray server would slow the later parts."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGINT)
@@ -88,7 +88,7 @@ def install(name: str) -> bool:
     try:
         for step in PARTS[name].installs:
             step()
-    except (AssertionError, OSError, RuntimeError, subprocess.SubprocessError):
+    except AssertionError, OSError, RuntimeError, subprocess.SubprocessError:
         traceback.print_exc()
         return False
     return True

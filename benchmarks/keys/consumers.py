@@ -28,7 +28,7 @@ SENT_AT_ONCE = 500
 class Consumer:
     """`offer` pauses the consumer, stores a message for each of these keys, and resumes it."""
 
-    process: "subprocess.Popen[str]"
+    process: subprocess.Popen[str]
     offer: Callable[[Sequence[int]], None]
 
 

@@ -28,7 +28,7 @@ NAME = "  RocketMQ's Java client on RocketMQ"
 class Rival:
     """Controls the load through its stdin. Between the rounds, the load is paused and the JVMs are frozen."""
 
-    def __init__(self, namespace: "subprocess.Popen[str]", options: argparse.Namespace) -> None:
+    def __init__(self, namespace: subprocess.Popen[str], options: argparse.Namespace) -> None:
         self._namespace = namespace
         self._options = options
 

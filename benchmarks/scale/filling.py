@@ -34,7 +34,7 @@ class Size(NamedTuple):
     delayed: int = 10_000
     in_doubt: int = 1_000
 
-    def times(self, factor: int) -> "Size":
+    def times(self, factor: int) -> Size:
         return Size(*(each * factor for each in self))
 
 

@@ -42,7 +42,7 @@ class Client:
     pair: Pair
     warm_up_share: float
     runs: dict[Load, list[dict[str, float]]]
-    before: "Client | None" = None
+    before: Client | None = None
 
     def rates(self, load: Load) -> list[float]:
         return [run[RATE] for run in self.runs[load]]

@@ -41,14 +41,14 @@ class Pair:
     """A running sender with its receiver."""
 
     topic: str
-    sender: "subprocess.Popen[str]"
-    receiver: "subprocess.Popen[str] | Program"
+    sender: subprocess.Popen[str]
+    receiver: subprocess.Popen[str] | Program
     """A program is started for each run. An idle receiver that polls a table would take CPU time from the others."""
     sending_shares: dict[Load, float] = field(default_factory=dict)
     """The share of the latest run of each load in which the sender was sending."""
 
 
-def send(process: "subprocess.Popen[str]", run: Run) -> list[float]:
+def send(process: subprocess.Popen[str], run: Run) -> list[float]:
     """Have a sender make a run, and return the seconds of each transaction."""
     print(run.line, file=process.stdin, flush=True)
     if not (reply := process.stdout.readline()):
@@ -70,7 +70,7 @@ class Bench:
         banks.reset()
         self.job = Job(banks.source, banks.target, banks.pid, Shape(), 0, 0, url=cluster.url)
 
-    def start(self, *programs: Program) -> "list[subprocess.Popen[str]]":
+    def start(self, *programs: Program) -> list[subprocess.Popen[str]]:
         """Start programs side by side. They are killed at the end."""
         return start_programs(self._stack, *programs)
 
@@ -121,7 +121,7 @@ class Bench:
         return {"nodes": nodes} | {part: sender.cpu_s(pid) for part, pid in pids.items()}
 
 
-def start_programs(stack: ExitStack, *programs: Program) -> "list[subprocess.Popen[str]]":
+def start_programs(stack: ExitStack, *programs: Program) -> list[subprocess.Popen[str]]:
     """Start programs side by side, and wait for those that report their start."""
     processes = []
     for program in programs:

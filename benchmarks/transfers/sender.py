@@ -225,7 +225,7 @@ def delivery_ms(arrivals: list[tuple[int, float]]) -> dict[str, float]:
 def run_in_go(job: Job) -> dict[str, object]:
     """Measure the sender and the receiver of benchmarks/library/load, and return the summary."""
 
-    def start(kind: str, database: str, goroutines: int) -> "subprocess.Popen[str]":
+    def start(kind: str, database: str, goroutines: int) -> subprocess.Popen[str]:
         flags = [f"-address={job.url.removeprefix('tally://')}", f"-topic={job.topic}", f"-database={database}"]
         command = [job.go_program, *flags, f"-in-flight={goroutines}", kind]
         return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

@@ -118,7 +118,7 @@ class Comparison:
         return sum(node.cpu_s() for node in self._cluster.nodes)
 
 
-def start_sender(bench: Bench, key: str) -> "subprocess.Popen[str]":
+def start_sender(bench: Bench, key: str) -> subprocess.Popen[str]:
     # The programs name their service after the job's topic, and Java's also declares it.
     job = replace(bench.job, topic=key)
     if LIBRARIES[key] == JAVA:

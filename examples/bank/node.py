@@ -83,7 +83,7 @@ class DemoNode:
         try:
             with urllib.request.urlopen(self._health, timeout=5) as reply:
                 return bool(reply.status == 200)
-        except (urllib.error.URLError, OSError):
+        except urllib.error.URLError, OSError:
             return False
 
 

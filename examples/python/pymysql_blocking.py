@@ -2,14 +2,14 @@
 
 import sys
 import threading
-from typing import Any, TypeAlias
+from typing import Any
 from urllib.parse import unquote, urlsplit
 
 import pymysql
 
 from tallymq import Message, Reject, Retry, Tally
 
-Connection: TypeAlias = "pymysql.Connection[Any]"
+type Connection = pymysql.Connection[Any]
 
 
 def transfer(tally: Tally, connection: Connection, amount: int) -> None:

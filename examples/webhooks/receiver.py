@@ -26,7 +26,7 @@ async def verified(request: Request) -> BaseCloudEvent:
     body, headers = await request.body(), dict(request.headers)
     try:
         SIGNATURES.verify(body, headers)
-    except (WebhookVerificationError, ValueError):
+    except WebhookVerificationError, ValueError:
         raise HTTPException(401) from None
     return from_http_event(HTTPMessage(headers, body))
 

@@ -125,7 +125,7 @@ def position_of(cursor: str, cluster: str, topic: str) -> Position:
             content = urlsafe_b64decode(cursor + "==")[:-CHECKSUM_BYTES]
             if _sealed(content, cluster, topic) == cursor:
                 return msgspec.msgpack.decode(content, type=Position)
-    except (binascii.Error, msgspec.DecodeError):
+    except binascii.Error, msgspec.DecodeError:
         pass
     raise Refused(Error.ILLEGAL_CURSOR)
 

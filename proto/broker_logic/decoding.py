@@ -6,7 +6,6 @@ The core validates them. Only lists above their limit are rejected here, because
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.batches import BATCHES_MAX, check_batch_count
@@ -24,10 +23,8 @@ from tallymq.proto.broker_logic.validation import (
 from tallymq.txn.model.commands import Decision, LeasedRange
 from tallymq.txn.model.types import Coordinator, Identity, Participant, Shipment
 
-_Item = TypeVar("_Item")
 
-
-def bounded(items: Sequence[_Item], low: int, high: int, field: str) -> Sequence[_Item]:
+def bounded[Item](items: Sequence[Item], low: int, high: int, field: str) -> Sequence[Item]:
     """Return `items` unless there are more than `high`. `low` only appears in the error."""
     if len(items) > high:
         check_items(len(items), low, high, field)

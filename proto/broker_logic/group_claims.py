@@ -253,7 +253,7 @@ def _check(claim: Claim) -> None:
 def _decode(token: bytes) -> _Token:
     try:
         told = msgspec.msgpack.decode(token, type=_Token) if token else _Token()
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         raise Refused(Error.MALFORMED_REQUEST, "token is not one that ClaimGroup has returned") from None
     if told.senior is not None:
         _check(Claim(told.senior))

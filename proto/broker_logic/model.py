@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -22,9 +22,6 @@ from tallymq.txn.model.types import (
     Shipment,
     TransactionState,
 )
-
-_Batch = TypeVar("_Batch")
-
 
 Ranges = tuple[LeasedRange, ...]
 
@@ -79,13 +76,13 @@ class HalfFrame(Frame, frozen=True):
         return self.coordinator is not None or self.participants is not None
 
 
-class Accepted(Struct, Generic[_Batch], frozen=True):
+class Accepted[Batch](Struct, frozen=True):
     """A frame that its shard has committed and applied."""
 
     identity: Identity
     """The frame's identity or, if its request id was known, that of the frame that was stored under it."""
     shard: int
-    batches: tuple[_Batch, ...]
+    batches: tuple[Batch, ...]
     repeated: bool
     """Whether this was a retry of a frame that was already stored."""
     first_record: int = 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from msgspec import Struct, structs
 
@@ -121,7 +122,7 @@ def redeliver_command(request: Redelivery) -> Redeliver:
 
 def scanned_reply(scanned: Scanned) -> pb.ScanGroupReply:
     """Encode the result of a scan."""
-    reply = pb.ScanGroupReply(**vars(scanned) | {"messages": None})
+    reply = pb.ScanGroupReply(**dict[str, Any](vars(scanned), messages=None))
     for each in scanned.messages:
         reply.messages.add(**structs.asdict(each))
     return reply

@@ -72,7 +72,7 @@ def request_of(message: pb.ResetGroupRequest) -> ResetRequest:
     """Decode a request."""
     given = {field.name: value for field, value in message.ListFields()}
     given["planned_offsets"] = tuple(message.planned_offsets)
-    return ResetRequest(**{"group": "", "topic": ""} | given)
+    return ResetRequest(**dict(given, group=message.group, topic=message.topic))
 
 
 def check_reset(request: ResetRequest, now_ms: int) -> None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -47,10 +46,8 @@ _WITH_VALUES = frozenset((OpenMqttSession, SaveMqttSession, CloseMqttSession, Re
 _COMMAND_BYTES = 96
 _PART_BYTES = 64
 
-W = TypeVar("W")
 
-
-class Proposal(msgspec.Struct, Generic[W], frozen=True):
+class Proposal[W](msgspec.Struct, frozen=True):
     """A command with its batch bodies, its waiter, its approximate size in bytes and its apply cost.
 
     The cost is in the units of `txn.queries.apply_cost`.
@@ -63,7 +60,7 @@ class Proposal(msgspec.Struct, Generic[W], frozen=True):
     cost: int
 
 
-class Proposals(Generic[W]):
+class Proposals[W]:
     """The proposal queue of one shard."""
 
     def __init__(self, entry_bytes_max: int, queue_bytes_max: int) -> None:

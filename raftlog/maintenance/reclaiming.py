@@ -151,7 +151,7 @@ class Reclaiming:
             self._pass = self._run()
         try:
             return next(self._pass)
-        except (Switched, StopIteration):
+        except Switched, StopIteration:
             self._pass = None
             return None
 

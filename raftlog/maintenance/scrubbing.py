@@ -191,7 +191,7 @@ def _is_valid(reader: _DirectReader, shard: int, index: int, location: Location)
         body = BodyReader(reader, shard, index, location)
         while not body.is_done:
             body.read(WINDOW_BYTES)
-    except (BodyDamaged, FileNotFoundError):
+    except BodyDamaged, FileNotFoundError:
         return False
     except OSError as error:
         if error.errno not in LOST:

@@ -13,7 +13,7 @@ import ssl
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
-from typing import ParamSpec, Protocol
+from typing import Protocol
 
 from tallymq.raftlog.errors import DiskFull, RaftLogError, ShardStopped
 from tallymq.raftlog.maintenance.disk_space import SpacePolicy, SpaceStatus
@@ -53,8 +53,6 @@ TRANSFER_SHARE = 0.2
 """Fraction of `stop_ms_max` allowed for leadership transfers."""
 DRAIN_SHARE = 0.5
 """Fraction of `stop_ms_max` allowed for draining proposals, and again for the final flush."""
-
-P = ParamSpec("P")
 
 
 class HostListener(Protocol):
@@ -540,7 +538,7 @@ class Host:
         await self._syncer.call(partial(close, self._opened))
 
 
-def notify(listen: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+def notify[**P](listen: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
     """Call a listener and log any exception, so that a faulty listener cannot affect the host."""
     try:
         listen(*args, **kwargs)

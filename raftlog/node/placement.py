@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tallymq.raftlog.membership import (
     LEARNERS_MAX,
@@ -34,8 +34,6 @@ from tallymq.raftlog.settings import METADATA_SHARD, Member
 
 REPLICATION_FACTOR_MIN = 3
 """Healthy voters that must remain when a replica is removed before all of its replacements have been added."""
-
-Item = TypeVar("Item")
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +83,7 @@ def desired_members(nodes: Sequence[NodePlace], shard: int, replication_factor: 
     return DesiredMembers(voters, frozenset(node.name for node in nodes if shard == METADATA_SHARD) - voters)
 
 
-def _rotated(items: list[Item], by: int) -> list[Item]:
+def _rotated[Item](items: list[Item], by: int) -> list[Item]:
     cut = by % len(items)
     return items[cut:] + items[:cut]
 

@@ -7,9 +7,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 Done = Callable[[Exception | None], None]
 
 WAITING_MAX = 16
@@ -49,7 +47,7 @@ class Worker:
         self._pending += 1
         self._work.put((work, done))
 
-    async def call(self, work: Callable[[], T]) -> T:
+    async def call[T](self, work: Callable[[], T]) -> T:
         """Run `work` in the thread and return its result or raise its exception."""
         answer: asyncio.Future[T] = self._loop.create_future()
         results: list[T] = []

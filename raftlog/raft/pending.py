@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -42,7 +42,6 @@ OVERLOADED = ProposalOutcome(ProposalKind.OVERLOADED)
 Done = Callable[[ProposalOutcome], None]
 Notify = Callable[[Callable[[Any], None], Any], None]
 """The type of `PendingProposals.notify`."""
-T = TypeVar("T")
 
 
 class _Waiter(msgspec.Struct, frozen=True):
@@ -77,7 +76,7 @@ class PendingProposals:
         for waiter in waiters:
             self.notify(waiter.done, UNKNOWN)
 
-    def notify(self, done: Callable[[T], None], outcome: T) -> None:
+    def notify[T](self, done: Callable[[T], None], outcome: T) -> None:
         """Run a caller's callback. An exception from it is counted and never propagates into Raft."""
         try:
             done(outcome)

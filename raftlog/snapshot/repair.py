@@ -261,7 +261,7 @@ class Repair:
             body = self._parts.log.open_body(self._parts.shard, index)
             data = body.read(body.length)
             answer = BodyReply(index, body.term, body.start, data, found=len(data) > 0)
-        except (BodyDamaged, LookupError, ValueError):
+        except BodyDamaged, LookupError, ValueError:
             answer = BodyReply(index)
         self._rate.spend(len(answer.data), now_ms)
         self._send(peer, answer, urgent=False)

@@ -13,9 +13,7 @@ import socket
 import ssl
 from collections import Counter
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
-
-Pending = TypeVar("Pending")
+from typing import Any
 
 LOG = logging.getLogger(__name__)
 
@@ -27,7 +25,7 @@ RETRY_S = 1.0
 """Pause after `accept` fails, typically because the process is out of file descriptors."""
 
 
-def first_of_busiest(addresses: Mapping[Pending, str]) -> Pending:
+def first_of_busiest[Pending](addresses: Mapping[Pending, str]) -> Pending:
     """Return the connection to evict: the oldest from the host with the most. `addresses` is ordered oldest first."""
     hosts = Counter(_host(address) for address in addresses.values())
     busiest = max(hosts, key=hosts.__getitem__)

@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeVar, get_args
+from typing import Any, NamedTuple, get_args
 
 import msgspec
 from google.protobuf.message import DecodeError as ProtobufDecodeError
@@ -49,8 +49,6 @@ NUMBER_MAX = (1 << 63) - 1
 """Maximum term, index or sequence number: the largest signed 64-bit integer."""
 
 LENGTH = struct.Struct("<I")
-
-M = TypeVar("M", bound=Protobuf)
 
 
 class DecodeError(ValueError):
@@ -241,7 +239,7 @@ def check_numbers(*numbers: int) -> None:
             raise DecodeError(f"number out of range: {number}")
 
 
-def _split(whole: memoryview, header_type: type[M]) -> tuple[M, memoryview]:
+def _split[M: Protobuf](whole: memoryview, header_type: type[M]) -> tuple[M, memoryview]:
     """Return the parsed header and the bytes after it."""
     size_bytes = len(whole)
     if size_bytes < LENGTH.size:

@@ -43,7 +43,7 @@ def accepts(target: Callable[..., object], argument_count: int) -> bool:
     """Return whether `target` is known to take this many positional arguments."""
     try:
         read_signature(target).bind(*[None] * argument_count)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return True
 

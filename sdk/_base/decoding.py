@@ -126,7 +126,7 @@ def _with_quoted_decimals(body: bytes, fields: set[str]) -> bytes:
 
     try:
         return json.dumps(convert(json.loads(body.decode(), parse_float=Decimal), is_decimal=False)).encode()
-    except (ValueError, ArithmeticError, RecursionError):
+    except ValueError, ArithmeticError, RecursionError:
         # pydantic reports what is wrong.
         return body
 
@@ -141,7 +141,7 @@ def _msgspec_decoder(target: object) -> _Decoder:
         except msgspec.ValidationError as error:
             known, path = _MSGSPEC_WITHOUT_INPUT.match(str(error)), _MSGSPEC_PATH.search(str(error))
             reason = f"{known[0] if known else 'Invalid value'} at {path[1] if path else '$'}"
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             reason = "It is not valid JSON"
         # Raised outside the except block, so that the library's error is not kept as __context__.
         raise Mismatch(reason)

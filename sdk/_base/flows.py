@@ -10,10 +10,9 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Generator
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-Result = TypeVar("Result")
-Flow = Generator[object, Any, Result]
+type Flow[Result] = Generator[object, Any, Result]
 Serve = Callable[[Any], object]
 
 
@@ -23,7 +22,7 @@ class Request:
     __slots__ = ()
 
 
-def run(flow: Flow[Result], serve: Serve | None = None, interruption: BaseException | None = None) -> Result:
+def run[Result](flow: Flow[Result], serve: Serve | None = None, interruption: BaseException | None = None) -> Result:
     """Run a flow whose calls block.
 
     A signal handler may raise between two steps. The flow gets that exception too, so that it can clean up.
@@ -45,7 +44,7 @@ def run(flow: Flow[Result], serve: Serve | None = None, interruption: BaseExcept
         return run(flow, serve, error)
 
 
-async def run_async(flow: Flow[Result], serve: Serve | None = None) -> Result:
+async def run_async[Result](flow: Flow[Result], serve: Serve | None = None) -> Result:
     """Run a flow whose calls may return awaitables."""
     try:
         pending = next(flow)

@@ -29,13 +29,12 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from tallymq.exceptions import ClosedError
 
 log = logging.getLogger("tallymq")
 
-Result = TypeVar("Result")
 CanWait = Callable[[], bool]
 """Returns whether posted work can wait for the loop's next event. It runs on the posting thread, so it may only read
 the loop's state.
@@ -94,7 +93,7 @@ class Mailbox:
         self._is_closed = True
         self.open()
 
-    def call(self, work: Awaitable[Result], can_wait: CanWait | None = None) -> Result:
+    def call[Result](self, work: Awaitable[Result], can_wait: CanWait | None = None) -> Result:
         """Have the loop await `work` in a copy of this thread's context, and block for the result.
 
         Raises ClosedError if the loop stops first.

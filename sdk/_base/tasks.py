@@ -15,7 +15,7 @@ CANCEL_AGAIN_S = SETTLE_S_MIN + 1
 class Done:
     """The result of a call whose work is already done, so that awaiting it is optional."""
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any]:
         return
         yield
 

@@ -9,9 +9,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 at_thread_exit: list[Callable[[], object]] = []
 """Functions that each thread of a pool calls as it ends. The Django app closes the thread's connections."""
@@ -79,7 +77,7 @@ class DaemonThreads(Executor):
             self._forgotten = set(self._hanging)
             self._left |= self._hanging
 
-    def submit(
+    def submit[Result](
         self,
         function: Callable[..., Result],
         /,

@@ -11,7 +11,7 @@ import os
 import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 
 from tallymq._base.records import Outgoing
 
@@ -23,11 +23,8 @@ log = logging.getLogger("tallymq")
 DISABLED_VARIABLE = "OTEL_PYTHON_DISABLED_INSTRUMENTATIONS"
 _HAS_PROVIDER_VARIABLE = "OTEL_PYTHON_TRACER_PROVIDER" in os.environ
 
-First = TypeVar("First")
-Rest = ParamSpec("Rest")
-Result = TypeVar("Result")
 Captured = Callable[[], AbstractContextManager[None]]
-FlowFunction = Callable[Concatenate[First, Rest], Generator[Any, Any, Result]]
+type FlowFunction[First, **Rest, Result] = Callable[Concatenate[First, Rest], Generator[Any, Any, Result]]
 
 
 def active() -> Spans | None:
@@ -62,7 +59,9 @@ def created(message: Outgoing) -> Outgoing:
     return message if spans is None else spans.created(message)
 
 
-def flow(method: str) -> Callable[[FlowFunction[First, Rest, Result]], FlowFunction[First, Rest, Result]]:
+def flow[First, **Rest, Result](
+    method: str,
+) -> Callable[[FlowFunction[First, Rest, Result]], FlowFunction[First, Rest, Result]]:
     """Decorate a flow so that, while tracing is on, this method of `Spans` runs it: `method(flow, *arguments)`."""
 
     def decorate(plain: FlowFunction[First, Rest, Result]) -> FlowFunction[First, Rest, Result]:
@@ -92,7 +91,7 @@ def captured() -> Captured:
     return nullcontext if spans is None else spans.captured()
 
 
-def carried(function: Callable[Rest, Result]) -> Callable[Rest, Result]:
+def carried[**Rest, Result](function: Callable[Rest, Result]) -> Callable[Rest, Result]:
     """Return a function that runs in the current trace context, also in another thread."""
     in_trace = captured()
 

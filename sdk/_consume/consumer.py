@@ -277,7 +277,7 @@ class Consumer:
                 # The message's lease is lost, or close() will release the message.
                 self._buffer.drop_lost([work])
                 return False
-            except (NoConnection, RunAlone):
+            except NoConnection, RunAlone:
                 raise
             except Postpone as postpone:
                 self._buffer.settle(work, Nack(_delay_ms(postpone.delay_s), keeps_attempt=True))

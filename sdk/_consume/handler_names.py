@@ -171,5 +171,5 @@ def _code_digest(code: CodeType, _file: str) -> str:
     """
     try:
         return digest_of("".join(inspect.getsource(code).split()))
-    except (OSError, SyntaxError, TokenError):
+    except OSError, SyntaxError, TokenError:
         return ""

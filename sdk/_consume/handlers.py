@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
-from typing import TypeVar
 
 from tallymq._base import flows, tracing
 from tallymq._base.callables import finish, is_pending, reject_unstarted
@@ -36,7 +35,6 @@ from tallymq.types import Decline, Message, Postpone
 
 log = logging.getLogger("tallymq")
 
-Result = TypeVar("Result")
 
 ABANDONED_THREADS_MAX = 4
 """The most threads or tasks that one worker leaves behind in calls that timed out."""
@@ -409,7 +407,7 @@ class Worker:
         interceptor = self._spec.interceptor
         return interceptor if interceptor is not None and any(map(interceptor.concerns, messages)) else None
 
-    def _calls(self, call: Call, run: Callable[..., Result]) -> list[Callable[[object], Result]]:
+    def _calls[Result](self, call: Call, run: Callable[..., Result]) -> list[Callable[[object], Result]]:
         """Return the calls of the handler in one transaction: one, or with group commit one for each message."""
         parts = [[each] for each in call.messages] if self._spec.group_commit else [call.messages]
         return [functools.partial(run, part) for part in parts]
@@ -425,7 +423,7 @@ class Worker:
         call.handler_time = monotonic()
         return self._spec.signature.arguments(messages, database, batch=self._spec.takes_lists)
 
-    async def run_in_thread(self, work: Callable[[], Result]) -> Result:
+    async def run_in_thread[Result](self, work: Callable[[], Result]) -> Result:
         """Run slow work in the worker's thread, if it has one."""
         if self._thread is None:
             return work()
@@ -525,11 +523,11 @@ def _fail_unless_cancelling(error: asyncio.CancelledError) -> None:
         raise HandlerExited("CancelledError") from error
 
 
-async def _guarded(work: Awaitable[Result]) -> Result:
+async def _guarded[Result](work: Awaitable[Result]) -> Result:
     """Await the application's code. SystemExit and similar become HandlerExited, since they would stop the loop."""
     try:
         return await work
-    except (Exception, asyncio.CancelledError):
+    except Exception, asyncio.CancelledError:
         raise
     except BaseException as error:
         raise HandlerExited(describe_error(error)) from error

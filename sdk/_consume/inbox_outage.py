@@ -136,7 +136,7 @@ class InboxOutage:
             cause = "database"
             try:
                 is_new = await worker.handle(messages, can_wait)
-            except (SplitBatch, StaleAttempt, Pruned, Blocked):
+            except SplitBatch, StaleAttempt, Pruned, Blocked:
                 raise
             except (SendFailed, Unreadable, NotReady) as error:
                 cause = "broker" if isinstance(error, SendFailed) else cause

@@ -16,7 +16,7 @@ from tallymq._base.tasks import stop_tasks
 from tallymq._consume.lost_leases import LostLeases
 from tallymq._consume.postponements import Postponement, by_due_time, delay_ms_of
 from tallymq._transport.access import ClusterAccess, LeaderOf
-from tallymq._transport.channel import MESSAGING, Reply
+from tallymq._transport.channel import MESSAGING
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
 
@@ -148,7 +148,7 @@ class LeaseCalls:
             leased = lost
         return lost
 
-    def call(
+    def call[Reply: Protobuf](
         self, shard: int, method: str, request: Protobuf, reply_type: type[Reply], timeout_s: float | None = None
     ) -> Awaitable[Reply]:
         """Call the leader of a shard, retrying for `timeout_s` (GIVE_UP_S). Raises TallyError."""

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
-from typing import Generic, NamedTuple, TypeVar
-
-Delivery = TypeVar("Delivery")
+from typing import NamedTuple
 
 LATE_SHARE_MAX = 0.01
 LATE_S_MAX = 1.0
 """Sharing a call may delay a message by that share of its own delay, but by at most this long."""
 
 
-class Postponement(NamedTuple, Generic[Delivery]):
+class Postponement[Delivery](NamedTuple):
     """A message that a handler has postponed."""
 
     leased: Delivery
@@ -30,7 +28,9 @@ class Postponement(NamedTuple, Generic[Delivery]):
         return max(now + delay_s, self.due_time + min(LATE_S_MAX, LATE_SHARE_MAX * delay_s))
 
 
-def by_due_time(postponements: Iterable[Postponement[Delivery]], now: float) -> list[list[Postponement[Delivery]]]:
+def by_due_time[Delivery](
+    postponements: Iterable[Postponement[Delivery]], now: float
+) -> list[list[Postponement[Delivery]]]:
     """Return groups whose messages can all get the due time of their last one. The earliest group comes first."""
     groups: list[list[Postponement[Delivery]]] = []
     latest_time = -math.inf
@@ -43,7 +43,7 @@ def by_due_time(postponements: Iterable[Postponement[Delivery]], now: float) -> 
     return groups
 
 
-def delay_ms_of(group: Sequence[Postponement[Delivery]], now: float) -> int:
+def delay_ms_of[Delivery](group: Sequence[Postponement[Delivery]], now: float) -> int:
     """Return the delay for a call that is sent now. It is at least 1, because 0 would make the call a release."""
     left_ms = math.ceil((group[-1].due_time - now) * 1000)
     # Rounding must not exceed the longest delay that the broker takes.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import TypeVar
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.threads import DaemonThreads
@@ -14,8 +13,6 @@ from tallymq._db.errors import first_line
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.tables import is_missing_table, is_refusal
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
-
-Result = TypeVar("Result")
 
 RETRIES_MAX = 2
 PAUSE_S_MIN, PAUSE_S_MAX = 0.2, 1.0
@@ -29,7 +26,7 @@ class OwnConnection:
         self._name = name
         self._background_sql = BackgroundSql(source, DaemonThreads(1, "tallymq-inbox"), keeps_connection=True)
 
-    async def run(self, make: Make[Result]) -> Result:
+    async def run[Result](self, make: Make[Result]) -> Result:
         """Run steps, and retry after a lock timeout or a lost connection. Raises ConfigurationError or Unavailable."""
         for retry in range(RETRIES_MAX):
             try:
@@ -38,7 +35,7 @@ class OwnConnection:
                 await asyncio.sleep(backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX))
         return await self._run(make)
 
-    async def _run(self, make: Make[Result]) -> Result:
+    async def _run[Result](self, make: Make[Result]) -> Result:
         with explained(self._name):
             return await self._background_sql.run_in_time(make)
 

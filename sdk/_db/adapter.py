@@ -8,7 +8,7 @@ import functools
 import importlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from tallymq._base import flows
 from tallymq._base.extensions import load_extension
@@ -18,8 +18,6 @@ from tallymq._db.guard import Hooks, Policy, undone
 from tallymq._db.guard.routing import Need, route
 from tallymq._db.steps import Rows, Statement
 from tallymq.exceptions import ConfigurationError
-
-Result = TypeVar("Result")
 
 BEGIN_S_MAX = 5.0
 """How long a cancelled caller waits for the reply to BEGIN before the driver call is cancelled too."""
@@ -209,7 +207,7 @@ def _module_of(package: str) -> Any:
     return load_extension(f"{package} adapter")
 
 
-def execute(adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Flow[Result]:
+def execute[Result](adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Flow[Result]:
     """Return the flow that runs steps on a connection."""
     try:
         statement = next(steps)
@@ -224,7 +222,7 @@ def execute(adapter: Adapter, connection: object, steps: Generator[Statement, Ro
         return cast("Result", stop.value)
 
 
-def drive(adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
+def drive[Result](adapter: Adapter, connection: object, steps: Generator[Statement, Rows, Result]) -> Result:
     """Run steps on a blocking connection."""
     return flows.run(execute(adapter, connection, steps))
 

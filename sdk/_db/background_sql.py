@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from concurrent.futures import Executor, Future
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from tallymq._base import flows, tracing
 from tallymq._base.failure_streak import FailureStreak
@@ -24,8 +24,7 @@ from tallymq.exceptions import ConfigurationError
 
 log = logging.getLogger("tallymq")
 
-Result = TypeVar("Result")
-Make = Callable[[str], Generator[Statement, Rows, Result]]
+type Make[Result] = Callable[[str], Generator[Statement, Rows, Result]]
 
 FENCE_IDS_MAX = 20
 """The most fence rows that one transaction inserts. If one of the ids is locked, all of them wait."""
@@ -200,7 +199,7 @@ class BackgroundSql:
         if isinstance(self._kept.executor, DaemonThreads):
             self._kept.executor.forget_hanging()
 
-    async def run_in_time(self, make: Make[Result]) -> Result:
+    async def run_in_time[Result](self, make: Make[Result]) -> Result:
         """Like `run`, within WORK_S. Raises TimeoutError, and abandons a connection that hangs."""
         if self._hanging() >= HANGING_MAX // 2:
             # The other half of HANGING_MAX is reserved for checks.
@@ -209,7 +208,7 @@ class BackgroundSql:
         async with asyncio.timeout(WORK_S):
             return await self.run(make)
 
-    async def run(self, make: Make[Result]) -> Result:
+    async def run[Result](self, make: Make[Result]) -> Result:
         """Run steps on a fresh connection or the kept one. A blocking driver runs in a thread."""
         if not self._keeps:
             return await self._in_own_task(self._run_fresh(make))
@@ -221,7 +220,7 @@ class BackgroundSql:
                 self._abandon_kept()
                 raise
 
-    async def _in_own_task(self, work: Coroutine[Any, Any, Result]) -> Result:
+    async def _in_own_task[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         with tracing.suppressed():
             working = asyncio.create_task(work)
         try:
@@ -281,7 +280,7 @@ class BackgroundSql:
         if connection is not None:
             self._source.give_back(adapter_of(connection), connection)
 
-    async def _run_kept_or_fresh(self, make: Make[Result]) -> Result:
+    async def _run_kept_or_fresh[Result](self, make: Make[Result]) -> Result:
         loop = asyncio.get_running_loop()
         if self._kept.connection is not None and loop.time() - self._kept.used_time > KEPT_S_MAX:
             self._abandon_kept()
@@ -297,7 +296,7 @@ class BackgroundSql:
         self._kept.used_time = loop.time()
         return result
 
-    async def _run_kept(self, make: Make[Result]) -> Result:
+    async def _run_kept[Result](self, make: Make[Result]) -> Result:
         connection = self._kept.connection
         adapter = adapter_of(connection)
         steps_of = make(adapter.dialect)
@@ -307,7 +306,7 @@ class BackgroundSql:
             self._kept.executor, tracing.suppressed()(drive), adapter, connection, steps_of
         )
 
-    async def _run_fresh(self, make: Make[Result]) -> Result:
+    async def _run_fresh[Result](self, make: Make[Result]) -> Result:
         running = self._kept.executor.submit(self._run_blocking, self._kept, make)
         try:
             done, value = await asyncio.wrap_future(running)
@@ -345,7 +344,7 @@ class BackgroundSql:
             if connection is not None:
                 self._source.give_back(adapter, connection)
 
-    async def _run_async(self, kept: _Kept, make: Make[Result], connection: Any) -> Result:  # noqa: ANN401 - or an awaitable of one
+    async def _run_async[Result](self, kept: _Kept, make: Make[Result], connection: Any) -> Result:  # noqa: ANN401 - or an awaitable of one
         if inspect.isawaitable(connection):
             connection = await connection
         adapter = adapter_of(connection)

@@ -34,7 +34,7 @@ def unsynced_file(dialect: str) -> Generator[Statement, Rows, str]:
     return text(found[0][0]) if found else ""
 
 
-def sync_commits_of_others() -> Generator[Statement, Rows, None]:
+def sync_commits_of_others() -> Generator[Statement, Rows]:
     """Sync what this SQLite connection has read. The writer may have died between its COMMIT and its `sync`."""
     for (file,) in (yield _SYNCS_AT_ALL).rows:
         sync(text(file))
@@ -52,7 +52,7 @@ def sync(file: str) -> None:
     for path, mode in ((f"{file}-wal", os.O_RDWR), (f"{file}-journal", os.O_RDWR), (folder, os.O_RDONLY)):
         try:
             descriptor = os.open(path, mode)
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             # Each journal mode has only one of the files, and SQLite too skips a folder that it cannot open.
             continue
         try:

@@ -7,7 +7,7 @@ import functools
 from collections.abc import Generator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 import xxhash
 
@@ -15,8 +15,6 @@ from tallymq._base.records import RECORD_BYTES_MAX, Outgoing
 from tallymq._db.errors import codes, original
 from tallymq._db.steps import Rows, Statement, text
 from tallymq.proto import messaging_pb2
-
-Result = TypeVar("Result")
 
 _STARTED = "CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000 AS bigint)"
 """The start time of a PostgreSQL server. Unlike the system identifier and the timeline, it differs between a server and
@@ -172,7 +170,9 @@ def _sqlite() -> Generator[Statement, Rows, Identity]:
     return Identity("sqlite", file, str(inode))
 
 
-def only_in(expected: Identity, steps: Generator[Statement, Rows, Result]) -> Generator[Statement, Rows, Result]:
+def only_in[Result](
+    expected: Identity, steps: Generator[Statement, Rows, Result]
+) -> Generator[Statement, Rows, Result]:
     """Run steps, but insert markers and outbox rows only into the expected database. Raises Moved.
 
     The INSERT itself compares the identity, so the test takes no further round trip.

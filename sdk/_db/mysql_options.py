@@ -105,7 +105,7 @@ def _mode_of_json(value: str) -> str:
     """Return the mode of mysql2's `ssl={"rejectUnauthorized":true}`."""
     try:
         fields = json.loads(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise invalid_option("ssl") from None
     verifies = fields.pop("rejectUnauthorized", True) is not False
     for name, wanted in fields.items():

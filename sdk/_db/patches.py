@@ -70,7 +70,7 @@ def require(package: str) -> None:
     for name in names:
         try:
             pkgutil.resolve_name(name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             raise ConfigurationError(f"{package} {version} lacks {name}, which the client needs.", hint=hint) from None
 
 

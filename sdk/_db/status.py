@@ -80,7 +80,7 @@ def durable_statuses(dialect: str, headers: Mapping[str, str]) -> Generator[Stat
     return outcomes
 
 
-def probe(dialect: str) -> Generator[Statement, Rows, None]:
+def probe(dialect: str) -> Generator[Statement, Rows]:
     """Run the status query once. Raises ConfigurationError unless the database is PostgreSQL."""
     need_postgresql(dialect)
     yield from statuses({})

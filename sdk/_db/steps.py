@@ -39,7 +39,7 @@ class Rows:
 
 
 Steps = Generator[Statement, Rows, "dict[str, bool]"]
-Plain = Generator[Statement, Rows, None]
+Plain = Generator[Statement, Rows]
 
 
 def now_ms() -> int:
@@ -63,7 +63,7 @@ class ReadOnlyServer(Exception):
     sqlstate = "25006"
 
 
-def begin(dialect: str) -> Generator[Statement, Rows, None]:
+def begin(dialect: str) -> Generator[Statement, Rows]:
     """Begin one of the client's own transactions, with a short lock timeout. Raises ReadOnlyServer."""
     if dialect == "sqlite":
         yield Statement(f"PRAGMA busy_timeout = {LOCK_TIMEOUT_S * 1000}")

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import ContextVar
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tallymq._db import errors
 from tallymq._db.steps import Rows, Statement, number
@@ -23,8 +23,7 @@ from tallymq._inbox.keepalive import Keepalive
 from tallymq._inbox.locking import Form, Locking
 from tallymq.types import Postpone
 
-Result = TypeVar("Result")
-Steps = Generator[Statement, Rows, Result]
+type Steps[Result] = Generator[Statement, Rows, Result]
 Unguarded = Callable[[], AbstractContextManager[object]]
 
 
@@ -74,7 +73,7 @@ class Bound:
         self._keepalive = keepalive or Keepalive(is_on=False)
         self._is_mariadb: bool | None = None
 
-    def run(
+    def run[Result](
         self,
         dialect: str,
         steps: Steps[Result],
@@ -106,7 +105,7 @@ class Bound:
         finally:
             self.is_waiting = False
 
-    def _on_postgresql(self, steps: Steps[Result], *, is_first: bool) -> Steps[Result]:
+    def _on_postgresql[Result](self, steps: Steps[Result], *, is_first: bool) -> Steps[Result]:
         if not self._keepalive.may_set_config:
             return (yield from without_set_config(steps))
         unsent = [self._keepalive.calls] if is_first else []
@@ -121,7 +120,7 @@ class Bound:
                 self._keepalive.explain(error)
             raise
 
-    def _on_mysql(
+    def _on_mysql[Result](
         self, steps: Steps[Result], probes: Iterable[Statement], unguarded: Unguarded, *, is_wary: bool
     ) -> Steps[Result]:
         if is_wary and self._is_mariadb is None:
@@ -149,7 +148,7 @@ current: ContextVar[Bound] = ContextVar("tallymq bound")
 """That of the worker whose handler is being called. Sagas lock their rows inside that call."""
 
 
-def without_set_config(steps: Steps[Result]) -> Steps[Result]:
+def without_set_config[Result](steps: Steps[Result]) -> Steps[Result]:
     """Run steps on the client's own tables without a limit, so that an account may lack the right to `set_config`."""
     return _with_sql(steps, lambda each: each.sql_without_set_config or each.sql)
 
@@ -170,7 +169,9 @@ def _limited_on_postgresql(statement: Locking, wait_ms: int, settings: Sequence[
     return f"{sql} WHERE CASE WHEN {before} = '' THEN false WHEN {has_run} THEN {after} <> '' END"
 
 
-def _with_sql(steps: Steps[Result], sql_of: Callable[[Locking], str], *, makes_queries: bool = False) -> Steps[Result]:
+def _with_sql[Result](
+    steps: Steps[Result], sql_of: Callable[[Locking], str], *, makes_queries: bool = False
+) -> Steps[Result]:
     """Run steps that catch no error, each `Locking` statement with the text that `sql_of` builds for it."""
     try:
         statement = next(steps)

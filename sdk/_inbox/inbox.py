@@ -468,7 +468,7 @@ class Inbox:
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
                 return (yield from self._try_transaction(body, policy))
-            except (_Repeat, NamespaceChanged, KeepaliveRefused):
+            except _Repeat, NamespaceChanged, KeepaliveRefused:
                 continue
             except Exception as error:
                 if not _may_retry(error):

@@ -11,7 +11,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Collection, Generator, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import xxhash
 
@@ -28,8 +28,6 @@ from tallymq._db.steps import (
     number,
 )
 from tallymq.databases import schema
-
-Value = TypeVar("Value", int, str)
 
 SILENT_S_MAX = 10
 """The database ends the transaction of a shipper or relay that is silent for this long."""
@@ -234,7 +232,7 @@ def probe_outbox(dialect: str, group: str) -> Plain:
         yield Statement("COMMIT")
 
 
-def chunks(values: Sequence[Value]) -> Iterator[tuple[Sequence[Value], str]]:
+def chunks[Value: (int, str)](values: Sequence[Value]) -> Iterator[tuple[Sequence[Value], str]]:
     """Yield the values in chunks that fit one statement, each with its "?" placeholders."""
     for start in range(0, len(values), schema.IDS_MAX):
         chunk = values[start : start + schema.IDS_MAX]

@@ -10,12 +10,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from tallymq._transport.access import ClusterAccess
 from tallymq.exceptions import OutcomeUnknown, Refused, TallyError, Unavailable
-
-Result = TypeVar("Result")
 
 UNREACHABLE_S_MIN = 3.0
 """Lets a load balancer drop a dead node, when it is the only address."""
@@ -35,7 +32,7 @@ class CircuitBreaker:
         self._open_until = -math.inf
         self._timer: asyncio.TimerHandle | None = None
 
-    async def run(self, publish: Callable[[], Awaitable[Result]], interrupted: type[TallyError]) -> Result:
+    async def run[Result](self, publish: Callable[[], Awaitable[Result]], interrupted: type[TallyError]) -> Result:
         """Run a publish. Raises Unavailable if the circuit is open, and `interrupted` if it opens meanwhile."""
         began = self._loop.time()
         if began < self._open_until and self._waiting:
@@ -44,7 +41,7 @@ class CircuitBreaker:
             result = await self._interruptible(publish)
         except TimeoutError:
             raise interrupted(_DOWN) from None
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             if self._answered_time < began:
                 self._open()
             raise
@@ -55,7 +52,7 @@ class CircuitBreaker:
         self._close()
         return result
 
-    async def _interruptible(self, publish: Callable[[], Awaitable[Result]]) -> Result:
+    async def _interruptible[Result](self, publish: Callable[[], Awaitable[Result]]) -> Result:
         async with asyncio.timeout(None) as interruption:
             self._waiting[interruption] = None
             self._timer = self._timer or self._loop.call_later(CHECK_S, self._check)

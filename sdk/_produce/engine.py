@@ -11,7 +11,7 @@ import functools
 import secrets
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from tallymq._base.records import Outgoing, queue_of_key
 from tallymq._produce import answers
@@ -42,8 +42,6 @@ from tallymq.proto import frames_pb2
 from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import queue_of_request
 from tallymq.types import Receipt, jitter
-
-Result = TypeVar("Result")
 
 SEQUENCE_MAX = 2**32 - 1
 HELD_BYTES_MAX = 64 * 1024 * 1024
@@ -88,7 +86,7 @@ class Engine:
         self._tasks: set[asyncio.Task[None]] = set()
         self.closed = False
 
-    def with_breaker(
+    def with_breaker[Result](
         self, store: Callable[[], Awaitable[Result]], interrupted: type[TallyError] = OutcomeUnknown
     ) -> Awaitable[Result]:
         """Store messages under the circuit breaker, if the client has one: see `CircuitBreaker.run`."""

@@ -86,7 +86,7 @@ class Undecided:
                     if not ids:
                         break
                     await asyncio.sleep(backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX))
-        except (TimeoutError, TallyError):
+        except TimeoutError, TallyError:
             return False
         return True
 

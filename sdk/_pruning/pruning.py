@@ -19,7 +19,6 @@ from google.protobuf.message import Message as Protobuf
 
 from tallymq._db.access import OwnConnection
 from tallymq._inbox.sql import pruning
-from tallymq._transport.channel import Reply
 from tallymq.databases.schema import IDS_MAX
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
@@ -40,7 +39,7 @@ TOO_MANY = f"the group has more than {KEPT_MAX:,} dead letters or redriven messa
 class Call(Protocol):
     """Makes the administrative call that a request is named after."""
 
-    def __call__(self, request: Protobuf, reply_type: type[Reply], /) -> Awaitable[Reply]:
+    def __call__[Reply: Protobuf](self, request: Protobuf, reply_type: type[Reply], /) -> Awaitable[Reply]:
         """Return the reply. Raises TallyError."""
 
 

@@ -15,7 +15,7 @@ from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement
 from tallymq._inbox.sql import pruning
 from tallymq._transport.access import ClusterAccess
-from tallymq._transport.channel import ADMIN, Reply
+from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
 
 log = logging.getLogger("tallymq")
@@ -85,7 +85,7 @@ class Upkeep:
                     log.warning("The inbox of %s, group %s, is not pruned now: %s", topic, group, error)
             await asyncio.sleep(min(every_ms / 1000, RETRY_S_MAX))
 
-    async def _call(self, request: Protobuf, reply_type: type[Reply], /) -> Reply:
+    async def _call[Reply: Protobuf](self, request: Protobuf, reply_type: type[Reply], /) -> Reply:
         path = ADMIN + request.DESCRIPTOR.name.removesuffix("Request")
         return await self._cluster.call(path, request, reply_type, self._cluster.settings.timeout_s)
 

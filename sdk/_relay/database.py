@@ -6,7 +6,6 @@ import asyncio
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from tallymq._base.threads import DaemonThreads
 from tallymq._db import urls
@@ -17,8 +16,6 @@ from tallymq._db.tables import is_missing_table, is_refusal
 from tallymq._relay.layout import MIGRATE_HINT
 from tallymq._relay.url_file import following
 from tallymq.exceptions import ConfigurationError, Unavailable
-
-Result = TypeVar("Result")
 
 SECRETS_MAX = 32
 """How many passwords are kept out of the log, newest first. A token may change every few minutes."""
@@ -78,7 +75,7 @@ class Database:
         """Return a runner of steps with one connection of its own."""
         return BackgroundSql(self.source.unpooled, DaemonThreads(1, "tallymq-intake"), keeps_connection=True)
 
-    def ask(self, make: Make[Result], grants: str = _GRANTS) -> Result:
+    def ask[Result](self, make: Make[Result], grants: str = _GRANTS) -> Result:
         """Run steps and wait for their result. Raises ConfigurationError or Unavailable."""
 
         async def run() -> Result:

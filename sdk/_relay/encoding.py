@@ -119,7 +119,7 @@ def time_of(value: str) -> datetime | None:
             # some other form.
             return None if 1 < seconds < UNIX_S_MIN else datetime.fromtimestamp(seconds, UTC)
         return timestamps.of_column(value).astimezone(UTC)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None
 
 
@@ -148,7 +148,7 @@ def _headers(value: bytes) -> dict[str, bytes]:
             # A service that propagates headers may have copied the reserved ones from another message.
             if (raw := bytes(each)) != b"null" and (name == DERIVED_HEADER or name not in RESERVED_HEADERS)
         }
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         raise ValueError("The headers are not a JSON object.") from None
 
 
@@ -158,6 +158,6 @@ def _content_type(body: bytes) -> bytes:
         _check_json(body)
     except UnicodeError:
         return b""
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return TEXT_TYPE if body else b""
     return JSON_TYPE

@@ -11,7 +11,7 @@ import copy
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from tallymq._base import tracing
 from tallymq._base.flows import Flow, Request
@@ -21,8 +21,6 @@ from tallymq._produce.claims import Claim
 from tallymq._runtime.runtime import Runtime
 from tallymq.exceptions import ClosedError, TallyError
 from tallymq.types import Receipt
-
-Result = TypeVar("Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +74,7 @@ OPEN = EngineCall(lambda _runtime: asyncio.sleep(0), is_needed=lambda _runtime: 
 """A call that does nothing. Yielding it makes sure that the client's runtime is open."""
 
 
-def on_engine(run: Callable[[Runtime], Awaitable[Result]]) -> Flow[Result]:
+def on_engine[Result](run: Callable[[Runtime], Awaitable[Result]]) -> Flow[Result]:
     """Run one coroutine on the engine's loop."""
     result: Result = yield EngineCall(run)
     return result

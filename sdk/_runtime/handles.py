@@ -150,7 +150,7 @@ class BaseHalf(Forkable):
         self._check_process()
         try:
             yield from decide(self._handle, commit, timeout_s)
-        except (AlreadyDecided, HandleExpired):
+        except AlreadyDecided, HandleExpired:
             self._claim = None
             raise
         self._claim = None

@@ -8,7 +8,7 @@ import contextlib
 import threading
 import weakref
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from tallymq._base.clock import monotonic
 from tallymq._base.forks import notice_fork, watch_fork
@@ -25,7 +25,6 @@ from tallymq.types import Health
 if TYPE_CHECKING:
     from tallymq._base.gevent import GreenletLoop
 
-Result = TypeVar("Result")
 
 _hosts: weakref.WeakSet[Host] = weakref.WeakSet()
 """The hosts to close at exit."""
@@ -59,7 +58,7 @@ class Host:
         self._reject_own_thread()
         return self._runtime or self._started()
 
-    def run(self, work: Callable[[Runtime], Awaitable[Result]]) -> Result:
+    def run[Result](self, work: Callable[[Runtime], Awaitable[Result]]) -> Result:
         """Run a coroutine on the engine's loop and return its result. Raises ConfigurationError on that loop itself."""
         runtime = self.runtime()
         return runtime.cluster.mailbox.call(work(runtime))
@@ -87,7 +86,7 @@ class Host:
         """Execute an engine call that a flow has yielded on the caller's thread."""
         return call.from_thread(self.runtime())
 
-    def run_without_runtime(self, work: Awaitable[Result]) -> Result:
+    def run_without_runtime[Result](self, work: Awaitable[Result]) -> Result:
         """Start the loop, run one coroutine without opening a runtime, and stop the loop. Call this on a new Host."""
         mailbox = self._start_loop()
         try:

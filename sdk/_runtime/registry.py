@@ -6,7 +6,7 @@ import logging
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from tallymq._base.callables import check_function, name_of
 from tallymq._base.records import check_name
@@ -30,9 +30,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("tallymq")
 
-AnyHandler = TypeVar("AnyHandler", bound=Handler)
-AnyCheck = TypeVar("AnyCheck", bound=CheckFunction)
-AnySaga = TypeVar("AnySaga", bound="BaseSaga")
 
 CONCURRENCY_MAX = 1_024
 BATCH_MAX = 1_000
@@ -92,7 +89,7 @@ class Registry(ClientDatabases):
 
         return spec.interceptor or Participant(self, spec)
 
-    def _saga(
+    def _saga[AnySaga: BaseSaga](
         self,
         kind: type[AnySaga],
         name: str,
@@ -186,7 +183,7 @@ class Registry(ClientDatabases):
         elif request not in (plain, self._topics[name]):
             raise ConfigurationError(f"Topic {name!r} is declared already, with other options.")
 
-    def check(self, topic: str) -> Callable[[AnyCheck], AnyCheck]:
+    def check[AnyCheck: CheckFunction](self, topic: str) -> Callable[[AnyCheck], AnyCheck]:
         """Return a decorator that registers a transaction check for a topic.
 
         The function takes a `HalfMessage` and returns a `Decision`. It is needed only when no marker row records the
@@ -219,7 +216,7 @@ class Registry(ClientDatabases):
 
         return register
 
-    def consumer(
+    def consumer[AnyHandler: Handler](
         self,
         topic: str,
         *,
@@ -281,7 +278,7 @@ class Registry(ClientDatabases):
         spec = replace(spec, batch=batch or group_commit, group_commit=group_commit > 0)
         return self._handler_decorator(spec, inbox, takes_batch=batch > 0, decode=decode)
 
-    def _handler_decorator(
+    def _handler_decorator[AnyHandler: Handler](
         self, spec: ConsumerSpec, inbox: object, *, takes_batch: bool, decode: bool | None
     ) -> Callable[[AnyHandler], AnyHandler]:
         source = self._inbox if inbox is None else None if inbox is False else self._inbox_source(inbox)

@@ -24,7 +24,7 @@ from functools import partial
 from tallymq._consume.broadcast import READ, first_read
 from tallymq._consume.received import message_of
 from tallymq._consume.spec import ConsumerSpec
-from tallymq._db.background_sql import BackgroundSql, Make, Result
+from tallymq._db.background_sql import BackgroundSql, Make
 from tallymq._db.sources import Source, without_sessions
 from tallymq._db.steps import Rows, Statement, text
 from tallymq._db.tables import misconfiguration
@@ -131,7 +131,7 @@ class RenameCheck:
             for number, record in enumerate(delivery.records.records)
         ]
 
-    async def _query(self, source: Source, spec: ConsumerSpec, make: Make[Result], timeout_s: float) -> Result:
+    async def _query[Result](self, source: Source, spec: ConsumerSpec, make: Make[Result], timeout_s: float) -> Result:
         try:
             async with asyncio.timeout(timeout_s):
                 return await BackgroundSql(source, self._executor).run(make)

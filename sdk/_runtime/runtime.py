@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 from weakref import WeakSet
 
 from tallymq._base.callables import wraps_async
@@ -65,8 +65,6 @@ from tallymq._transport.access import ClusterAccess
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError, Unavailable
 from tallymq.proto.admin_pb2 import CreateTopicRequest
 from tallymq.types import Health
-
-Result = TypeVar("Result")
 
 THREADS = 4
 LATE_STEP_S = 0.5
@@ -436,7 +434,7 @@ class Runtime:
             [outgoing], timeout_s, lambda within_s: self.prepare_claimed(self._mark(outgoing), within_s, claim)
         )
 
-    async def _prepare_or_defer(
+    async def _prepare_or_defer[Result](
         self, outgoing: Sequence[Outgoing], timeout_s: float, prepare: Callable[[float], Awaitable[Result]]
     ) -> Result:
         """Run `prepare` with a timeout, or raise Deferred if the messages must go to the outbox."""

@@ -24,7 +24,7 @@ import logging
 from collections.abc import Callable, Container, Generator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from tallymq._base import tracing
 from tallymq._base.clock import monotonic
@@ -57,8 +57,6 @@ IDENTITY_AGE_S_MAX = 0.25
 the database takes. If a half message were stamped with the old server after the new server had started, a check would
 mistake the database for a clone of the old server, and leave the transaction in doubt.
 """
-
-Result = TypeVar("Result")
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -113,7 +111,7 @@ class UnitOfWork:
         """The stored half messages, in publishing order."""
         return [self.opened[number] for number in sorted(self.opened)]
 
-    def execute(self, statements: Generator[steps.Statement, steps.Rows, Result]) -> Flow[Result]:
+    def execute[Result](self, statements: Generator[steps.Statement, steps.Rows, Result]) -> Flow[Result]:
         """Run statements in the transaction."""
         return execute(self.adapter, self.connection, statements)
 

@@ -108,7 +108,7 @@ class Sink:
         """Run the statements of the messages, in order. If it raises, the consumer splits the batch."""
         try:
             counts = self._run(messages, db)
-        except (Reject, NotApplied, NotReady):
+        except Reject, NotApplied, NotReady:
             raise
         except Exception as error:
             if errors.is_conflict(error):

@@ -80,7 +80,7 @@ def _converted(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None) -
         raise _UnknownForm(str(error)) from None
     except timestamps.InvalidTime as error:
         raise Unfit(str(error)) from None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         advice = f". {_unit_advice(kind, reader)}" if reader.unit and _COUNT.fullmatch(text) else ""
         raise _UnknownForm(f"is no date of the calendar from the year 1 to 9999{advice}") from None
 

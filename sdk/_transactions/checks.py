@@ -165,7 +165,7 @@ class Checks:
                     loop = asyncio.get_running_loop()
                     decision = await finish(await loop.run_in_executor(self._executor, tracing.carried(function), half))
             raise_if_cancelled()
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             raise
         except BaseException as error:
             # Includes SystemExit, which would stop the engine's loop.

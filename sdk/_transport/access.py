@@ -11,7 +11,7 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._base.mailbox import Mailbox
 from tallymq._base.settings import Settings
 from tallymq._transport.attempts import Attempts
-from tallymq._transport.channel import Channels, Reply
+from tallymq._transport.channel import Channels
 from tallymq._transport.errors import is_unimplemented, too_old
 from tallymq._transport.leaders import Leaders
 from tallymq._transport.routes import BeforeLookup, Routes
@@ -51,7 +51,7 @@ class ClusterAccess:
         self.leaders = Leaders(self.routes, self.channels, polls=settings.transport.has_nodes)
         self.closed = False
 
-    async def call(
+    async def call[Reply: Protobuf](
         self,
         path: str,
         request: Protobuf,
@@ -101,7 +101,7 @@ class ClusterAccess:
             await again.wait()
             attempt += 1
 
-    async def attempt(
+    async def attempt[Reply: Protobuf](
         self,
         address: str,
         path: str,

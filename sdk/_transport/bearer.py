@@ -108,5 +108,5 @@ def _expiry_time(credential: str) -> float:
     """Return a JWT's `exp`, unverified, or infinity if there is none."""
     try:
         return float(json.loads(base64.urlsafe_b64decode(credential.split(".")[1] + "=="))["exp"])
-    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
+    except ValueError, LookupError, TypeError, OverflowError, RecursionError:
         return math.inf

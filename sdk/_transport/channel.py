@@ -11,7 +11,7 @@ import contextlib
 import copy
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message as Protobuf
 from grpclib.client import Stream
@@ -46,8 +46,6 @@ from tallymq.proto.credentials import AUTHORIZATION_KEY
 from tallymq.proto.refusals import Error
 from tallymq.types import Tls
 
-Reply = TypeVar("Reply", bound=Protobuf)
-
 MESSAGING = "/tallymq.v1.Messaging/"
 ADMIN = "/tallymq.v1.Admin/"
 CLAIM_GROUP = "/tallymq.v1.Broker/ClaimGroup"
@@ -70,7 +68,7 @@ def _status_first(stream: Stream[Any, Any]) -> Iterator[None]:
         raise
 
 
-class OpenStream(Generic[Reply]):
+class OpenStream[Reply: Protobuf]:
     """A bidirectional stream."""
 
     _bearer: Bearer | None = None
@@ -139,7 +137,7 @@ class NodeChannel:
         try:
             async with asyncio.timeout(timeout_s):
                 await self._channel.__connect__()
-        except (Unreachable, TimeoutError):
+        except Unreachable, TimeoutError:
             return self._channel.connect_reason or "no answer"
         return ""
 
@@ -162,7 +160,9 @@ class NodeChannel:
         """Close the connection unless it has open calls. Behind a name or a balancer, the next may reach another."""
         self._channel.leave_server_if_idle()
 
-    async def unary(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
+    async def unary[Reply: Protobuf](
+        self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float
+    ) -> Reply:
         """Make one call. Raises TallyError: Unavailable if it was not sent, OutcomeUnknown if it was not answered."""
         was_connected, bearer, attempts = False, self._channels.bearer, Attempts()
         try:
@@ -185,7 +185,7 @@ class NodeChannel:
                 raise Unavailable(reason) from error
             raise OutcomeUnknown(f"{self.address} did not answer: {str(error) or 'time-out'}.") from error
 
-    async def _call(
+    async def _call[Reply: Protobuf](
         self, path: str, request: Protobuf, reply_type: type[Reply], credential: str, timeout_s: float
     ) -> Reply:
         # grpclib rounds down, above 10 s to seconds. The server must not give up before the client.
@@ -200,7 +200,7 @@ class NodeChannel:
         return reply
 
     @asynccontextmanager
-    async def stream(self, path: str, reply_type: type[Reply]) -> AsyncIterator[OpenStream[Reply]]:
+    async def stream[Reply: Protobuf](self, path: str, reply_type: type[Reply]) -> AsyncIterator[OpenStream[Reply]]:
         """Open a stream for the duration of the block. Raises one of BROKEN."""
         bearer = self._channels.bearer
         credential = await bearer.current() if bearer else ""
@@ -232,7 +232,7 @@ class NodeChannel:
                 raise StreamCut("the stream was reset") from error
             raise
 
-    def _request(
+    def _request[Reply: Protobuf](
         self,
         path: str,
         cardinality: Cardinality,

@@ -11,9 +11,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from itertools import zip_longest
-from typing import Any, TypeVar
-
-Connected = TypeVar("Connected")
+from typing import Any
 
 RESOLVE_TIMEOUT_S = 15.0
 """How long one connection attempt waits for the resolver. The lookup continues, and the next attempt uses it."""
@@ -160,7 +158,7 @@ async def _first_result(lookups: Sequence[Future[list[str]]], timeout_s: float) 
     return []
 
 
-async def connect_first(
+async def connect_first[Connected](
     ips: Sequence[str],
     connect: Callable[[str], Coroutine[Any, Any, Connected]],
     discard: Callable[[Connected], object],
@@ -174,7 +172,7 @@ async def connect_first(
     return await race(ips, attempt, HEAD_START_S, discard)
 
 
-async def race(
+async def race[Connected](
     addresses: Sequence[str],
     attempt: Callable[[str], Coroutine[Any, Any, Connected]],
     head_start_s: float,

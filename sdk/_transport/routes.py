@@ -242,7 +242,7 @@ class Routes:
             problem: TallyError | None = None
             try:
                 await self.refresh_by(deadline)
-            except (ClosedError, ConfigurationError):
+            except ClosedError, ConfigurationError:
                 raise
             except TallyError as error:
                 if error.name in (UNAUTHENTICATED, Error.UPGRADE_UNFINISHED) or self.rejection_since(began):

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.settings import Forwarding
-from tallymq._transport.channel import FORWARDING, Channels, NodeChannel, Reply
+from tallymq._transport.channel import FORWARDING, Channels, NodeChannel
 from tallymq._transport.dial import ADVERTISE_HINT, CONNECT_TIMEOUT_S, without_wildcard
 from tallymq._transport.errors import status_of
 from tallymq._transport.routes import Routes
@@ -59,7 +59,9 @@ class Servers:
         self._probed_leaders: set[str] = set()
         self._probing = asyncio.Lock()
 
-    async def call(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
+    async def call[Reply: Protobuf](
+        self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float
+    ) -> Reply:
         """Make an idempotent call, following redirects. Raises TallyError."""
         search = _Search([self._last_good, *self.addresses], timeout_s)
         while address := await search.next_address(self.addresses):

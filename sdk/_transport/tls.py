@@ -56,7 +56,7 @@ class Credentials:
             pem = self._tls.certificate and _PEM.search(Path(self._tls.certificate).read_text("latin-1"))
             period = _VALIDITY.search(ssl.PEM_cert_to_DER_cert(pem[0])) if pem else None
             end = period and datetime.strptime(f"20{period[1].decode()}Z", "%Y%m%d%H%M%S%z")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""
         if end is None or end > datetime.now(UTC):
             return ""

@@ -7,7 +7,7 @@ import functools
 from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, cast, overload
 
 from google.protobuf.message import Message as Protobuf
 
@@ -15,7 +15,7 @@ from tallymq._base.credential import check_local
 from tallymq._base.settings import check_count as check_count
 from tallymq._shared.cluster.survey import Survey
 from tallymq._transport.access import ClusterAccess
-from tallymq._transport.channel import Channels, Reply
+from tallymq._transport.channel import Channels
 from tallymq._transport.servers import Servers
 from tallymq.admin._nodes import PAGE, Nodes, path_of
 from tallymq.exceptions import ClosedError, ConfigurationError
@@ -26,8 +26,6 @@ from tallymq.types import Duration, duration_ms
 if TYPE_CHECKING:
     from tallymq._base.flows import Flow
 
-Parameters = ParamSpec("Parameters")
-Result = TypeVar("Result")
 PagedRequest = (
     pb.BrowseDeadLettersRequest
     | pb.ListAuditRecordsRequest
@@ -56,11 +54,13 @@ class Caller:
 
         return self._drive(on_engine(lambda runtime: start(runtime.cluster)))
 
-    async def _call(self, request: Protobuf, reply_type: type[Reply], timeout_s: float | None) -> Reply:
+    async def _call[Reply: Protobuf](
+        self, request: Protobuf, reply_type: type[Reply], timeout_s: float | None
+    ) -> Reply:
         """Make the call that `request` is named after, at the node that can serve it. A lost call is repeated."""
         return await self._access.call(path_of(request), request, reply_type, self._timeout(timeout_s))
 
-    async def _pages(
+    async def _pages[Reply: Protobuf](
         self, request: PagedRequest, reply_type: type[Reply], field: str, limit: int, timeout_s: float | None
     ) -> list[Reply]:
         """Follow `next` until the replies have `limit` items in `field`, or the list ends."""
@@ -83,7 +83,7 @@ class Caller:
                 return found
             request.after = page[-1].name
 
-    async def _call_with_secret(
+    async def _call_with_secret[Reply: Protobuf](
         self, secret: str, request: Protobuf, reply_type: type[Reply], timeout_s: float | None
     ) -> Reply:
         """Like `_call`, but unless `secret` is empty only over TLS or loopback, also after a redirect."""
@@ -132,7 +132,7 @@ class Awaited(Caller):
     """Marks the class whose operations return coroutines."""
 
 
-class operation(Generic[Parameters, Result]):  # noqa: N801 - a decorator, like `property`
+class operation[**Parameters, Result]:  # noqa: N801 - a decorator, like `property`
     """Turns a coroutine method into one that runs on the engine's loop: blocking for Tally, awaited for AsyncTally."""
 
     def __init__(self, method: Callable[Concatenate[Any, Parameters], Coroutine[Any, Any, Result]]) -> None:
@@ -156,7 +156,9 @@ class operation(Generic[Parameters, Result]):  # noqa: N801 - a decorator, like 
         return run if caller is None else MethodType(run, caller)
 
 
-def built(kind: Callable[Parameters, Reply], /, *args: Parameters.args, **fields: Parameters.kwargs) -> Reply:
+def built[Reply: Protobuf, **Parameters](
+    kind: Callable[Parameters, Reply], /, *args: Parameters.args, **fields: Parameters.kwargs
+) -> Reply:
     """Return a protobuf message. Raises ConfigurationError for an argument that its field cannot hold."""
     for name, value in fields.items():
         try:

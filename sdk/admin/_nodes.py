@@ -17,7 +17,7 @@ from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.settings import Forwarding
 from tallymq._shared.cluster.survey import Answer, Survey
-from tallymq._transport.channel import ADMIN, FORWARDING, MESSAGING, Channels, Reply
+from tallymq._transport.channel import ADMIN, FORWARDING, MESSAGING, Channels
 from tallymq._transport.dial import ADVERTISE_HINT, FORWARD_AFTER_S, Resolver, split_address, without_wildcard
 from tallymq._transport.errors import DENIED, status_of
 from tallymq._transport.identity import is_same_process
@@ -49,12 +49,16 @@ class Nodes:
     forwarding: Forwarding
     timeout_s: float
 
-    async def ask(self, at: Answer, request: Protobuf, reply_type: type[Reply], timeout_s: float = 0) -> Reply:
+    async def ask[Reply: Protobuf](
+        self, at: Answer, request: Protobuf, reply_type: type[Reply], timeout_s: float = 0
+    ) -> Reply:
         """Ask one node at the address where it has answered, by default with the timeout of a survey."""
         servers = Servers(self.channels, (at.address,), node=at.node)
         return await servers.call(path_of(request), request, reply_type, timeout_s or min(self.timeout_s, ASK_S_MAX))
 
-    async def ask_all(self, cluster: Survey, request: Protobuf, reply_type: type[Reply]) -> dict[str, Reply]:
+    async def ask_all[Reply: Protobuf](
+        self, cluster: Survey, request: Protobuf, reply_type: type[Reply]
+    ) -> dict[str, Reply]:
         """Ask the responding nodes at once. Return the replies by node, without those that failed."""
 
         async def ask(at: Answer) -> Reply | None:
@@ -224,7 +228,7 @@ async def _spellings(address: str) -> set[str]:
         host, port = split_address(address)
         async with asyncio.timeout(RESOLVE_S):
             return {address, *(f"{ip}:{port}" for ip in await Resolver(host, port).resolve())}
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {address}
 
 

@@ -16,7 +16,7 @@ import functools
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from types import NoneType
-from typing import TYPE_CHECKING, Any, TypeVar, cast, dataclass_transform, get_args, get_origin, get_type_hints
+from typing import TYPE_CHECKING, Any, cast, dataclass_transform, get_args, get_origin, get_type_hints
 
 from google.protobuf.message import Message as Protobuf
 
@@ -25,14 +25,13 @@ from tallymq.types import utc_time
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
-Result = TypeVar("Result")
 
 _WIRE_NAMES = {"ack_offset": "floor_offset", "commit_index": "majority_index", "size_bytes": "record_bytes"}
 _WIRE_NAMES |= {"backoff_min": "backoff_ms_min", "backoff_max": "backoff_ms_max", "time_to_drain": "drain_ms"}
 
 
 @dataclass_transform(kw_only_default=True, frozen_default=True, field_specifiers=(dataclasses.field,))
-def result(kind: type[Result]) -> type[Result]:
+def result[Result](kind: type[Result]) -> type[Result]:
     """Make a frozen dataclass. All share their comparison and repr: generating those would slow the CLI's start."""
     for name, method in (("__eq__", _equals), ("__hash__", _hash), ("__repr__", _repr)):
         setattr(kind, name, method)
@@ -56,13 +55,13 @@ def _repr(self: DataclassInstance) -> str:
     return f"{type(self).__name__}({', '.join(shown)})"
 
 
-def read(kind: type[Result], message: Protobuf, /, **given: object) -> Result:
+def read[Result](kind: type[Result], message: Protobuf, /, **given: object) -> Result:
     """Return a result with the `given` fields, and the others from the message."""
     hints = _hints(cast("type", kind))
     return kind(**given, **{name: _field(message, name, hint) for name, hint in hints if name not in given})
 
 
-def read_all(kind: type[Result], messages: Iterable[Protobuf]) -> list[Result]:
+def read_all[Result](kind: type[Result], messages: Iterable[Protobuf]) -> list[Result]:
     """Return a result for each message."""
     return [read(kind, each) for each in messages]
 

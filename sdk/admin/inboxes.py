@@ -14,7 +14,6 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._base import times
 from tallymq._base.records import check_name
 from tallymq._base.settings import keep_ms_of
-from tallymq._transport.channel import Reply
 from tallymq.admin._calls import Caller, check_count, operation
 from tallymq.admin._reading import result
 from tallymq.exceptions import REFUSAL_CLASSES, ClosedError, ConfigurationError
@@ -354,7 +353,7 @@ class InboxOperations(Caller):
         return done
 
     def _calling(self, timeout_s: float | None) -> Call:
-        async def call(request: Protobuf, reply_type: type[Reply], /) -> Reply:
+        async def call[Reply: Protobuf](request: Protobuf, reply_type: type[Reply], /) -> Reply:
             if self._access.closed:
                 raise ClosedError("The client was closed.")
             return await self._call(request, reply_type, timeout_s)

@@ -7,7 +7,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from tallymq._base import times
 from tallymq._base.compression import plain_body
@@ -26,10 +26,8 @@ _REDRIVEN = "They were redriven, and may overwrite newer data. skip_overtaken=Tr
 
 log = logging.getLogger("tallymq")
 
-Item = TypeVar("Item")
 
-
-class Page(list[Item]):
+class Page[Item](list[Item]):
     """One page of a long list.
 
     Attributes:
@@ -472,8 +470,8 @@ def _dead_letter_of(letter: pb.DeadLetter) -> DeadLetter:
     with contextlib.suppress(DecodeError):
         fields["body"] = plain_body(letter.record)
     time = utc_time(letter.time_ms)
-    place = {"topic": letter.topic, "queue": letter.queue, "offset": letter.offset}
-    message = Message(id=letter.message_id.hex(), attempt=letter.attempts, visible_time=time, **fields | place)
+    fields.update(topic=letter.topic, queue=letter.queue, offset=letter.offset)
+    message = Message(id=letter.message_id.hex(), attempt=letter.attempts, visible_time=time, **fields)
     return read(DeadLetter, letter, message=message)
 
 
@@ -481,5 +479,5 @@ def place_of(after: str | None) -> bytes:
     """Return the position that an `after` argument names. Raises ConfigurationError."""
     try:
         return bytes.fromhex(after or "")
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ConfigurationError(f"after is the `next` of a page, not {after!r}.") from None

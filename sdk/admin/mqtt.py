@@ -102,7 +102,7 @@ class MqttOperations(Caller):
         """
         try:
             packed = bytes.fromhex(session_id)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ConfigurationError(f"session_id is 64 hexadecimal digits, not {session_id!r}.") from None
         request = built(pb.DeleteMqttSessionRequest, session_id=packed, tenant=tenant)
         reply = await self._call(request, pb.DeleteMqttSessionReply, timeout_s)

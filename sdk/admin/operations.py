@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._transport.channel import Reply
 from tallymq.admin._calls import Awaited, Blocking, operation
 from tallymq.admin.access import AccessOperations
 from tallymq.admin.audit import AuditOperations
@@ -60,7 +59,9 @@ class Operations(
     """The methods that `Admin` and `AsyncAdmin` share."""
 
     @operation
-    async def call(self, request: Protobuf, reply_type: type[Reply], *, timeout_s: float | None = None) -> Reply:
+    async def call[Reply: Protobuf](
+        self, request: Protobuf, reply_type: type[Reply], *, timeout_s: float | None = None
+    ) -> Reply:
         """Make any call of `admin.proto` with its protobuf messages, for a field that no other method offers.
 
         Args:

@@ -59,7 +59,7 @@ def _translated() -> Iterator[None]:
     """Raise the error that Celery's users catch. kombu retries after Unavailable, which stored nothing."""
     try:
         yield
-    except (Unavailable, ConfigurationError):
+    except Unavailable, ConfigurationError:
         raise
     except TallyError as error:
         raise OperationalError(str(error)) from error

@@ -131,7 +131,7 @@ class InboxTask(Task):  # type: ignore[misc]
         for _repeat in range(REPEATS_MAX):
             try:
                 return self._in_transaction(database, claim, partial(self._guarded, database, call, duplicates))
-            except (_Restart, KeepaliveRefused):
+            except _Restart, KeepaliveRefused:
                 continue
             except _Repeat as repeat:
                 self._rolls_back = True

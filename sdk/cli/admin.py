@@ -11,7 +11,6 @@ from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.settings import Settings
 from tallymq._transport.access import ClusterAccess
-from tallymq._transport.channel import Reply
 from tallymq._transport.servers import Servers
 from tallymq.admin._extended import ExtendedAdmin
 from tallymq.admin._nodes import path_of
@@ -75,7 +74,9 @@ class CommandAdmin(ExtendedAdmin):
     def _run(self, start: Callable[[ClusterAccess], Coroutine[Any, Any, object]]) -> object:
         return self._loop.run(start, writes=self._writes)
 
-    async def _call(self, request: Protobuf, reply_type: type[Reply], timeout_s: float | None) -> Reply:
+    async def _call[Reply: Protobuf](
+        self, request: Protobuf, reply_type: type[Reply], timeout_s: float | None
+    ) -> Reply:
         servers = self._loop.servers
         servers.addresses = (*self._loop.settings.addresses, *self._surveyed)
         try:

@@ -94,7 +94,7 @@ def is_key_of(key: bytes, bundle: str) -> bool:
     try:
         public_key = serialization.load_pem_private_key(key, password=None).public_key()
         return any(each.public_key() == public_key for each in x509.load_pem_x509_certificates(bundle.encode()))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return False
 
 

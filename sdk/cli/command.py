@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, reduce
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -27,7 +27,6 @@ from tallymq.types import Tls
 if TYPE_CHECKING:
     from tallymq.client import Tally
 
-Function = TypeVar("Function", bound=Callable[..., object])
 
 DEFAULT_TIMEOUT_MS = 10_000
 CLIENT = "tallymq-cli"
@@ -221,7 +220,7 @@ def checked_tls(options: Mapping[str, Any]) -> Tls | None:
     return tls
 
 
-def parameters(*decorators: Callable[[Any], Any]) -> Callable[[Function], Function]:
+def parameters[Function: Callable[..., object]](*decorators: Callable[[Any], Any]) -> Callable[[Function], Function]:
     """Return one decorator that adds these arguments and options, in this order."""
     return lambda function: reduce(lambda command, add: add(command), reversed(decorators), function)
 
@@ -247,7 +246,7 @@ def complete_context(_ctx: click.Context, _param: click.Parameter, incomplete: s
         return []
 
 
-Kind: TypeAlias = "Callable[[str], object] | click.Choice[str]"
+type Kind = Callable[[str], object] | click.Choice[str]
 
 
 def global_options(*, hidden: bool) -> list[click.Option]:

@@ -41,7 +41,7 @@ class _Batch:
         # Unbuffered: a line left in a buffer would be written at exit, after its message was released.
         while line:
             # No Python code runs between the write and its count, so Ctrl-C cannot part them and repeat a message.
-            self._write_sizes.extend(map(os.write, [descriptor], [line]))
+            self._write_sizes.extend(map(os.write, [descriptor], [line], strict=False))
             line = line[self._write_sizes[-1] :]
 
 

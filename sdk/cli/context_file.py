@@ -88,7 +88,7 @@ def read_contexts() -> Contexts:
     try:
         with contexts_path().open("rb") as stream:
             content = stream.read(FILE_BYTES_MAX + 1)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return Contexts()
     except OSError as error:
         raise _unusable(error.strerror or str(error)) from error

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field, replace
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import click
 
@@ -26,8 +26,6 @@ SHOWN_CHARACTERS = 60
 DELETED_IDS_MAX = 20
 """The ids of one request to delete. Its audit record must have room for all, because nothing else remains of them."""
 
-_Shaped = TypeVar("_Shaped")
-
 
 def _row(item: Item) -> Item:
     """Return a dead letter with only the start of its body, for a table."""
@@ -38,11 +36,11 @@ def _row(item: Item) -> Item:
     return {**item, "body": cut, "body_base64": None}
 
 
-def _read(
-    run: Run, shape: Callable[[Any], _Shaped], limit: int, after: bytes = b"", **selection: object
-) -> tuple[list[_Shaped], bytes]:
+def _read[Shaped](
+    run: Run, shape: Callable[[Any], Shaped], limit: int, after: bytes = b"", **selection: object
+) -> tuple[list[Shaped], bytes]:
     """Return up to `limit` dead letters, and the place of the next ones. Only what `shape` keeps stays in memory."""
-    found: list[_Shaped] = []
+    found: list[Shaped] = []
     while True:
         page = run.reader.read_dead_letters(limit - len(found), after=after, **selection)
         found += map(shape, page.dead_letters)

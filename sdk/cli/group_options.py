@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -15,7 +15,6 @@ from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.values import duration_between, group_rate, valid_text
 from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 _backoff = duration_between(1, 86_400_000)
 _lease = duration_between(LEASE_MS_MIN, LEASE_MS_MAX)
 _lifetime = duration_between(EXPIRES_AFTER_MS_MIN, FOREVER_MS)
@@ -36,7 +35,9 @@ def _kept_text(kept_ms: object) -> str:
     return "forever" if kept_ms == FOREVER_MS else duration_text(kept_ms)
 
 
-def _duration_flag(flag: str, field: str, kind: Callable[[str], int], text: str) -> Callable[[Function], Function]:
+def _duration_flag[Function: Callable[..., Any]](
+    flag: str, field: str, kind: Callable[[str], int], text: str
+) -> Callable[[Function], Function]:
     return click.option(flag, field, type=kind, metavar="DURATION", help=text)
 
 

@@ -158,7 +158,7 @@ def run_command(run: Run, words: list[str]) -> Exit:
         else:
             error.show()
         return code
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         run.printer.say("Interrupted; it may have happened." if run.changing else "Interrupted.")
         return Exit.INTERRUPTED
     return Exit.OK

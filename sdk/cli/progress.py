@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager
-from typing import TypeVar
 
 from tallymq.cli.printer import Printer
 
@@ -14,8 +13,6 @@ REDRAW_S = 0.1
 FIRST_LINE_S = 2.0
 NEXT_LINE_S = 10.0
 """In a log, quick work leaves no line, and slow work six a minute."""
-
-_Item = TypeVar("_Item")
 
 
 class ProgressBar:
@@ -56,10 +53,10 @@ class ProgressBar:
 
 
 @contextmanager
-def tracking(printer: Printer, title: str, items: Collection[_Item]) -> Iterator[Iterator[_Item]]:
+def tracking[Item](printer: Printer, title: str, items: Collection[Item]) -> Iterator[Iterator[Item]]:
     """Give an iterator over the items that shows how many are done."""
 
-    def tracked(bar: ProgressBar) -> Iterator[_Item]:
+    def tracked(bar: ProgressBar) -> Iterator[Item]:
         for done, item in enumerate(items):
             bar.advance(done, len(items))
             yield item

@@ -86,12 +86,13 @@ def trace(run: Run, /, since: int | None, until: int | None, **fields: Any) -> N
     with usage_errors():
         urls = {name: fields[name] for name in ("sent_from", "inbox") if fields[name] is not None}
         databases = {name: Database(url, problem="That is not a database URL.") for name, url in urls.items()}
+    fields.update({name: each.source for name, each in databases.items()})
     with closing(ProgressBar(run.printer)) as bar:
         found = run.reader.trace_message(
             since=None if since is None else utc_time(since),
             until=None if until is None else utc_time(until),
             progress=lambda done, total, read: bar.advance(done, total, f" parts, {read:,} messages"),
-            **fields | {name: each.source for name, each in databases.items()},
+            **fields,
         )
     for each in databases.values():
         found = replace(found, unchecked=tuple(map(each.redacted, found.unchecked)))

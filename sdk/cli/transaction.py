@@ -218,7 +218,7 @@ def _decide_ids(run: Run, ids: Sequence[bytes], *, commit: bool, operator: str |
 def _user() -> str:
     try:
         return getpass.getuser().encode()[:OPERATOR_BYTES_MAX].decode(errors="ignore")
-    except (KeyError, OSError, ImportError):
+    except KeyError, OSError, ImportError:
         # No user database, as in a bare container.
         raise click.UsageError("The operator's name is required: pass --operator NAME.") from None
 

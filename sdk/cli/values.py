@@ -6,7 +6,6 @@ import functools
 import re
 from collections.abc import Callable
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 import click
 
@@ -16,17 +15,15 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.proto import parsing
 from tallymq.types import utc_time
 
-_Value = TypeVar("_Value")
-
 _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::(\d{1,5}))?\Z")
 CLIENT_PORT = 7070
 
 
-def _for_click(parse: Callable[[str], _Value]) -> Callable[[str], _Value]:
+def _for_click[Value](parse: Callable[[str], Value]) -> Callable[[str], Value]:
     """Return `parse` raising BadParameter: click would discard the message of a ValueError."""
 
     @functools.wraps(parse)
-    def parsed(text: str) -> _Value:
+    def parsed(text: str) -> Value:
         try:
             return parse(text)
         except parsing.ParseError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Mapping
-from typing import Any, Literal, TypeVar, Unpack, cast
+from typing import Any, Literal, Unpack, cast
 
 from django.conf import settings
 from django.core.signals import setting_changed
@@ -21,8 +21,6 @@ from tallymq.client import Tally
 from tallymq.django.sources import source_of_alias
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import SubscribeOptions, Tls
-
-AnyHandler = TypeVar("AnyHandler", bound=Handler)
 
 OPTIONS = (
     "TIMEOUT_S",
@@ -174,7 +172,7 @@ def _disconnect_and_destroy(*arguments: Any, **options: Any) -> None:  # noqa: A
 BaseDatabaseCreation.destroy_test_db = _disconnect_and_destroy  # type: ignore[method-assign]
 
 
-def consumer(
+def consumer[AnyHandler: Handler](
     topic: str,
     *,
     group: str = "",
@@ -222,7 +220,7 @@ def consumer(
     return register
 
 
-def _with_fresh_connections(handler: AnyHandler, signature: Signature) -> AnyHandler:
+def _with_fresh_connections[AnyHandler: Handler](handler: AnyHandler, signature: Signature) -> AnyHandler:
     """Around a handler without an inbox, close stale connections and clear the query log, as for a request."""
     if is_async(handler) or signature.wants_database:
         return handler

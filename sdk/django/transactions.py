@@ -18,7 +18,7 @@ from contextlib import ContextDecorator, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from django.conf import settings
 from django.db import DatabaseError, connections, transaction
@@ -45,8 +45,6 @@ if TYPE_CHECKING:
     from tallymq.client import Tally
 
 log = logging.getLogger("tallymq")
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class Sent:
@@ -269,7 +267,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
 
 
 @overload
-def atomic(function: Function, /) -> Function: ...
+def atomic[Function: Callable[..., Any]](function: Function, /) -> Function: ...
 
 
 @overload

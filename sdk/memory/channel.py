@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._transport.channel import CLAIM_GROUP, MESSAGING, Channels, NodeChannel, OpenStream, Reply
+from tallymq._transport.channel import CLAIM_GROUP, MESSAGING, Channels, NodeChannel, OpenStream
 from tallymq.exceptions import SimulatedCrash, Unavailable
 from tallymq.memory.core import Core
 from tallymq.memory.streams import ReplyQueue, StreamHandler
@@ -21,7 +21,7 @@ ANSWER_S_MAX = 2.0
 """A loop that does not answer in this time is taken to be blocked by the program, outside the client's code."""
 
 
-class MemoryStream(OpenStream[Reply]):
+class MemoryStream[Reply: Protobuf](OpenStream[Reply]):
     """A stream without a connection."""
 
     def __init__(self, core: Core, handler: StreamHandler, replies: ReplyQueue, reply_type: type[Reply]) -> None:
@@ -54,14 +54,16 @@ class MemoryChannel(NodeChannel):
         """The open streams."""
         self._core = core
 
-    async def unary(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
+    async def unary[Reply: Protobuf](
+        self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float
+    ) -> Reply:
         """Make one call. Raises TallyError."""
         if path in (MESSAGING + "Read", CLAIM_GROUP):
             return await self._long_poll(path, request, reply_type)
         reply = self._core.answer(path, request.SerializeToString())
         return reply_type.FromString(reply.SerializeToString())
 
-    async def _long_poll(self, path: str, request: Protobuf, reply_type: type[Reply]) -> Reply:
+    async def _long_poll[Reply: Protobuf](self, path: str, request: Protobuf, reply_type: type[Reply]) -> Reply:
         try:
             async with self.stream(path, reply_type) as stream:
                 await stream.write(request)
@@ -72,7 +74,7 @@ class MemoryChannel(NodeChannel):
         return reply
 
     @asynccontextmanager
-    async def stream(self, path: str, reply_type: type[Reply]) -> AsyncIterator[OpenStream[Reply]]:
+    async def stream[Reply: Protobuf](self, path: str, reply_type: type[Reply]) -> AsyncIterator[OpenStream[Reply]]:
         """Open a stream for the duration of the block. Raises one of BROKEN."""
         replies = ReplyQueue()
         handler = self._core.join(path, replies)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, nullcontext
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
@@ -15,8 +15,6 @@ from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_missing_table
 from tallymq._inbox import bound
 from tallymq.exceptions import ConfigurationError
-
-Result = TypeVar("Result")
 
 
 class Transactions(Protocol):
@@ -46,7 +44,7 @@ class Client(Protocol):
     def _expect_await(self, connection: object) -> Callable[[], None]: ...
 
 
-def run_sql(connection: object, make: Callable[[str], Generator[Statement, Rows, Result]]) -> Flow[Result]:
+def run_sql[Result](connection: object, make: Callable[[str], Generator[Statement, Rows, Result]]) -> Flow[Result]:
     """Run the statements of `make(dialect)` in the open transaction. Raises ConfigurationError for a missing table."""
     adapter = adapter_of(connection)
     try:
@@ -61,7 +59,7 @@ def run_sql(connection: object, make: Callable[[str], Generator[Statement, Rows,
     return result
 
 
-def lock_rows(
+def lock_rows[Result](
     connection: object, make: Callable[[str], Generator[Statement, Rows, Result]], *, is_wary: bool = False
 ) -> Flow[Result]:
     """Like `run_sql`, in a handler's call, for statements that may wait for a row: see `Bound.run`. Raises Blocked."""

@@ -12,7 +12,7 @@ import uuid
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from tallymq._base import tracing
 from tallymq._base.compression import plain_body
@@ -42,7 +42,6 @@ from tallymq.types import Body, Duration, Message, MessageOptions, Reject
 
 log = logging.getLogger("tallymq")
 
-Model = TypeVar("Model")
 Send = Callable[[Outgoing], None]
 
 MESSAGE_BYTES_MAX = 1024 * 1024
@@ -90,7 +89,7 @@ class SagaResult:
         """
         return self.message.json()
 
-    def as_(self, target: type[Model], /) -> Model:
+    def as_[Model](self, target: type[Model], /) -> Model:
         """Decode and validate the body, as `Message.as_` does.
 
         Args:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypedDict, TypeVar, Unpack
+from typing import Any, TypedDict, Unpack
 
 from tallymq._base import flows
 from tallymq._base.callables import accepts, check_function, finish, is_async, name_of, reject_unstarted, wraps_async
@@ -13,8 +13,6 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.sagas.coordinator import Coordinator, SagaResult
 from tallymq.sagas.progress import DONE, FAILED
 from tallymq.types import Body, Message, MessageOptions, Retry
-
-Callback = TypeVar("Callback", bound=Callable[[SagaResult, Any], object])
 
 
 class SagaOptions(TypedDict, total=False):
@@ -52,7 +50,7 @@ class BaseSaga:
         """The topic of its replies, `GROUP.NAME.replies`. It must exist, and the participants publish to it."""
         return self._coordinator.reply_topic
 
-    def on_done(self, callback: Callback) -> Callback:
+    def on_done[Callback: Callable[[SagaResult, Any], object]](self, callback: Callback) -> Callback:
         """Register a function of `(saga, db)` that runs when all steps are done. Its changes commit exactly once.
 
         Args:
@@ -71,7 +69,7 @@ class BaseSaga:
         """
         return self._register(DONE, callback)
 
-    def on_failed(self, callback: Callback) -> Callback:
+    def on_failed[Callback: Callable[[SagaResult, Any], object]](self, callback: Callback) -> Callback:
         """Register a function of `(saga, db)` that runs when a step has failed and every compensation is done.
 
         Args:
@@ -90,7 +88,7 @@ class BaseSaga:
         """
         return self._register(FAILED, callback)
 
-    def _register(self, state: str, callback: Callback) -> Callback:
+    def _register[Callback: Callable[[SagaResult, Any], object]](self, state: str, callback: Callback) -> Callback:
         check_function(callback, "callback")
         if state in self._coordinator.callbacks:
             raise ConfigurationError(f"The saga {self._coordinator.name} has an on_{state} already.")

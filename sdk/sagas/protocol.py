@@ -145,7 +145,7 @@ def command_of(message: Message) -> Command | None:
     try:
         name, saga_id, step, group, reply_to = map(header, ("name", "id", "step", "group", "reply-to"))
         phase, results = Phase(header("phase")), json.loads(header("results"))
-    except (KeyError, ValueError, RecursionError):
+    except KeyError, ValueError, RecursionError:
         raise Reject("A header of the saga's command is missing or malformed.") from None
     if not (_STEP_ID.fullmatch(step) and _REPLY_TOPIC.fullmatch(reply_to) and isinstance(results, list)):
         raise Reject("The step, the reply topic or the results of the saga's command are malformed.")
@@ -179,7 +179,7 @@ def reply_of(message: Message) -> Reply:
         body = json.loads(message.body)
         reply = Reply(body["step"], Phase(body["phase"]), Outcome(body["outcome"]), body.get("detail"))
         is_valid = _STEP_ID.fullmatch(reply.step) is not None
-    except (KeyError, TypeError, ValueError, RecursionError):
+    except KeyError, TypeError, ValueError, RecursionError:
         is_valid = False
     if not is_valid:
         raise Reject("A reply to a saga is a JSON object with a valid step, phase and outcome.")

@@ -11,7 +11,7 @@ import hashlib
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import structlog
 from cryptography import x509
@@ -33,7 +33,6 @@ from tallymq.service.observability.metrics import Samples
 POLL_S = 1.0
 """A change is loaded once the files have been the same for one such interval, so that their writer has finished."""
 
-Loaded = TypeVar("Loaded")
 
 log = structlog.get_logger("tallymq.service.auth.reloading")
 
@@ -59,7 +58,7 @@ class FileGroup:
         """Whether the files have changed and cannot be used."""
         return bool(self._problem)
 
-    def add(self, load: Callable[[], Loaded], use: Callable[[Loaded], None]) -> None:
+    def add[Loaded](self, load: Callable[[], Loaded], use: Callable[[Loaded], None]) -> None:
         """Add a user of the files. After a change, `load` runs in a thread; if all loads succeed, `use` on the loop."""
         self._users.append((load, use))
 

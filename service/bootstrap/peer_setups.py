@@ -46,7 +46,7 @@ class PeerSetups:
         try:
             async with asyncio.timeout(timeout_s):
                 setup: NodeSetup = await self._rpc.call(peer, METHOD, DESCRIBE)
-        except (Refused, TimeoutError):
+        except Refused, TimeoutError:
             # The peer has just failed.
             return None
         return setup

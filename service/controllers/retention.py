@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 import structlog
 
@@ -38,7 +37,6 @@ spent waiting is not counted, because a busier node has more to trim."""
 
 _FIRST = ("", 0)
 
-Answer = TypeVar("Answer")
 
 log = structlog.get_logger("tallymq.service.controllers.retention")
 
@@ -116,7 +114,7 @@ class ShardRetention:
         self._oldest_ms_so_far[oldest] = oldest_ms
         return 0 < info.retention_ms <= self._shard.clock_ms - oldest_ms
 
-    def _timed(self, read: Callable[[View], Answer]) -> Answer:
+    def _timed[Answer](self, read: Callable[[View], Answer]) -> Answer:
         """Read the shard's state and add the time taken to the scan's duration."""
         began_s = time.monotonic()
         answer = read(self._shard.view)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from structlog.typing import FilteringBoundLogger
 
@@ -98,13 +98,10 @@ class _HasAlarm(Protocol):
     alarm: Alarm
 
 
-_Controller = TypeVar("_Controller", bound=_HasAlarm)
-
-
-class PerShard(dict[int, _Controller]):
+class PerShard[Controller: _HasAlarm](dict[int, Controller]):
     """A component with one controller for each shard, by number, including the shards that are added later."""
 
-    def __init__(self, shards: Mapping[int, Shard], build: Callable[[Shard], _Controller]) -> None:
+    def __init__(self, shards: Mapping[int, Shard], build: Callable[[Shard], Controller]) -> None:
         super().__init__({number: build(shard) for number, shard in shards.items()})
         self._build = build
 

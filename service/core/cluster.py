@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from typing import Any, Protocol, TypeVar, TypeVarTuple
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from tallymq.proto.broker_logic.model import NodeAddress
@@ -30,9 +30,6 @@ from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries import lookup
 
-Given = TypeVarTuple("Given")
-Answer = TypeVar("Answer")
-
 TOPIC_WAIT_S = 1.0
 """How long a follower of the metadata shard waits for an unknown topic, which may just have been created."""
 TOPICS_CACHED_MAX = 10_000
@@ -41,7 +38,7 @@ TOPICS_CACHED_MAX = 10_000
 class RemoteQueries(Protocol):
     """Queries shards on other nodes. Implemented in `peers.remote_shards`."""
 
-    async def ask(
+    async def ask[Answer](
         self, question: Callable[..., Answer | Awaitable[Answer]], shard: Shard, arguments: tuple[object, ...]
     ) -> Answer:
         """Return the answer of a shard's leader. Raises Refused."""
@@ -164,7 +161,7 @@ class Cluster:
         """Return the shards that have a replica on this node."""
         return [shard for shard in self.host.shards.values() if self.holds(shard)]
 
-    async def query(
+    async def query[*Given, Answer](
         self, question: Callable[[Shard, *Given], Answer | Awaitable[Answer]], shard: Shard, *arguments: *Given
     ) -> Answer:
         """Query the local replica if it is usable, otherwise the leader. Raises Refused, such as NOT_LEADER.
@@ -175,14 +172,14 @@ class Cluster:
             return await answer_of(question(shard, *arguments))
         return await self.ask_leader(question, shard, *arguments)
 
-    async def ask_leader(
+    async def ask_leader[*Given, Answer](
         self, question: Callable[[Shard, *Given], Answer | Awaitable[Answer]], shard: Shard, *arguments: *Given
     ) -> Answer:
         """Query a shard's leader on another node. Raises Refused; NOT_LEADER if there is none."""
         assert self.remote_shards is not None, "set by the wiring"
         return await self.remote_shards.ask(question, shard, arguments)
 
-    async def query_leader(
+    async def query_leader[*Given, Answer](
         self, question: Callable[[Shard, *Given], Answer | Awaitable[Answer]], shard: Shard, *arguments: *Given
     ) -> Answer:
         """Query a shard's leader, here or elsewhere, so that the answer reflects all acknowledged writes."""
@@ -192,7 +189,7 @@ class Cluster:
         await self.query_slice.pause()
         return await answer_of(question(shard, *arguments))
 
-    async def query_time_sliced(
+    async def query_time_sliced[*Given, Answer](
         self, question: Callable[[Shard, *Given], Answer], shard: Shard, *arguments: *Given
     ) -> Answer:
         """Like `query`, for queries that take milliseconds: local ones share a time slice per loop iteration."""
@@ -200,7 +197,7 @@ class Cluster:
             await self.query_slice.pause()
         return await self.query(question, shard, *arguments)
 
-    async def query_each(
+    async def query_each[*Given, Answer](
         self,
         question: Callable[[Shard, *Given], Answer | Awaitable[Answer]],
         shards: Sequence[Shard],
@@ -216,7 +213,7 @@ class Cluster:
         answers, refused = await ask_each(lambda shard: self.query(question, shard, *arguments), others)
         return {**here, **answers}, refused
 
-    async def query_all(
+    async def query_all[*Given, Answer](
         self,
         question: Callable[[Shard, *Given], Answer | Awaitable[Answer]],
         shards: Sequence[Shard],
@@ -228,7 +225,7 @@ class Cluster:
             raise errors[min(errors)]
         return answers
 
-    async def query_available(
+    async def query_available[Answer](
         self, ask: Callable[[Shard], Awaitable[Answer]], shards: Sequence[Shard]
     ) -> tuple[dict[int, Answer], list[int]]:
         """Query shards concurrently. Return the answers by shard number, and the shards that have long had no leader.

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.audit.recorder import Recorder
@@ -31,7 +30,6 @@ from tallymq.service.core.signals import Signal
 from tallymq.service.observability.metrics import Metrics
 
 _Step = Callable[[Arguments], Awaitable[object]]
-_Handlers = TypeVar("_Handlers")
 
 
 class Dispatcher:
@@ -58,7 +56,7 @@ class Dispatcher:
         self._served: dict[str, tuple[Operation, _Step]] = {}
         self.add(verifier)
 
-    def add(self, handlers: _Handlers, table: Table = OPERATIONS) -> _Handlers:
+    def add[Handlers](self, handlers: Handlers, table: Table = OPERATIONS) -> Handlers:
         """Serve the operations that a table lists under the class of `handlers`, and return that object."""
         for operation in table.by_class[type(handlers)]:
             # The wrappers are added from the inside out, so the last one runs first.

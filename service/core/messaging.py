@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -29,8 +28,6 @@ from tallymq.txn.model.commands import Decision, LeasedRange
 from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
 from tallymq.txn.model.types import Request
 from tallymq.txn.queries import quotas
-
-_Frame = TypeVar("_Frame", bound=Frame)
 
 
 class Messaging:
@@ -163,7 +160,7 @@ class Messaging:
         """Return whether a consumer or poller of a group reads a topic through this node."""
         return self._consumers.is_reading(group, topic)
 
-    def _with_own_requests(self, principal: Principal, frame: _Frame) -> _Frame:
+    def _with_own_requests[AnyFrame: Frame](self, principal: Principal, frame: AnyFrame) -> AnyFrame:
         """Keep a caller's request ids apart from those of earlier users of its name, under which shards store them."""
         if not principal.name:
             return frame
@@ -177,7 +174,7 @@ class Messaging:
         request = frame.request and own(frame.request)
         return replace(frame, request=request, record_requests=[*map(own, frame.record_requests)])
 
-    async def _admit(self, principal: Principal, frame: _Frame) -> tuple[_Frame, Shard | None]:
+    async def _admit[AnyFrame: Frame](self, principal: Principal, frame: AnyFrame) -> tuple[AnyFrame, Shard | None]:
         """Wait until a frame can be proposed. Return it as it is stored and, if it is a retry, its shard."""
         await self.metadata_wait.wait(principal.name, frame, {batch.topic for batch in frame.batches})
         await self.pace.wait(sum([len(batch.records) for batch in frame.batches]))

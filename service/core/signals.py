@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, ParamSpec
-
-_Arguments = ParamSpec("_Arguments")
 
 
-class Signal(Generic[_Arguments]):
+class Signal[**Arguments]:
     """Calling it calls its subscribers, in the order of subscription. An exception skips the remaining ones."""
 
     def __init__(self) -> None:
-        self.subscribers: list[Callable[_Arguments, object]] = []
+        self.subscribers: list[Callable[Arguments, object]] = []
 
-    def subscribe(self, *subscribers: Callable[_Arguments, object]) -> None:
+    def subscribe(self, *subscribers: Callable[Arguments, object]) -> None:
         """Add subscribers, for the life of the signal."""
         self.subscribers += subscribers
 
-    def __call__(self, *positional: _Arguments.args, **named: _Arguments.kwargs) -> None:
+    def __call__(self, *positional: Arguments.args, **named: Arguments.kwargs) -> None:
         """Announce the event."""
         for subscriber in self.subscribers:
             subscriber(*positional, **named)

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 
-Answer = TypeVar("Answer")
 CallsAt = Callable[[str, float], Callable[..., Awaitable[Any]]]
 """Returns the operations of a node, with a timeout (`Router.at`)."""
 
 
-async def ask_each(
+async def ask_each[Answer](
     ask: Callable[[Shard], Awaitable[Answer]], shards: Sequence[Shard]
 ) -> tuple[dict[int, Answer], dict[int, Refused]]:
     """Query shards concurrently. Return the answers and the errors, each by shard number and in the given order.

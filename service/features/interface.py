@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from tallymq.service.config.settings import ServerSettings, Setting
 
@@ -22,15 +22,13 @@ if TYPE_CHECKING:
     from tallymq.service.observability.metrics import Metrics
     from tallymq.service.observability.traffic import Traffic
 
-_Value = TypeVar("_Value")
 
-
-class FeatureSetting(Setting, Generic[_Value]):
+class FeatureSetting[Value](Setting):
     """A setting of a feature, with the type of value that the parser of its `kind` returns."""
 
-    def of(self, settings: ServerSettings) -> _Value:
+    def of(self, settings: ServerSettings) -> Value:
         """Return its value on a server."""
-        return cast("_Value", settings.of_features[self.key])
+        return cast("Value", settings.of_features[self.key])
 
 
 @dataclass(frozen=True)

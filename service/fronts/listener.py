@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import structlog
 
@@ -35,10 +35,7 @@ class Evictable(Protocol):
         """Begin to close it."""
 
 
-_Connection = TypeVar("_Connection", bound=Evictable)
-
-
-class Listener(Generic[_Connection]):
+class Listener[Connection: Evictable]:
     """Accepts connections at the addresses of the settings `keys`. The front calls `admit` and `remove` for each.
 
     Where client certificates are required, `demands_certificate` fails the handshake of a client that has none.
@@ -55,10 +52,10 @@ class Listener(Generic[_Connection]):
         *,
         demands_certificate: bool = False,
     ) -> None:
-        self.open: set[_Connection] = set()
+        self.open: set[Connection] = set()
         self.connections_max = connections_max
         self.has_tls = settings.server_certificate is not None
-        self._newest: dict[_Connection, str] = {}
+        self._newest: dict[Connection, str] = {}
         """The addresses of the connections that were unidentified when last looked at, oldest first."""
         self._acceptors = {
             key: Acceptor(protocol, partial(_log_handshake, key), None, handshake_s, handshakes_max=HANDSHAKES_MAX)
@@ -87,7 +84,7 @@ class Listener(Generic[_Connection]):
         if self.has_tls:
             files.add(self._tls_context, self._use_tls)
 
-    def admit(self, connection: _Connection, address: str) -> bool:
+    def admit(self, connection: Connection, address: str) -> bool:
         """Add a connection from HOST:PORT, if need be by evicting an unidentified one. Return whether it had room."""
         if self._is_full():
             self._newest = {each: at for each, at in self._newest.items() if not each.is_identified}
@@ -101,7 +98,7 @@ class Listener(Generic[_Connection]):
         self._newest[connection] = address
         return True
 
-    def remove(self, connection: _Connection) -> None:
+    def remove(self, connection: Connection) -> None:
         """Forget an admitted connection that has ended."""
         self.open.remove(connection)
         self._newest.pop(connection, None)

@@ -267,7 +267,7 @@ async def _read(call: grpc.aio.StreamStreamCall[bytes, bytes]) -> Any:  # noqa: 
 async def _write(call: grpc.aio.StreamStreamCall[bytes, bytes], chunk: bytes) -> None:
     try:
         await call.write(chunk)
-    except (grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError):
+    except grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError:
         raise await _failure(call) from None
 
 

@@ -210,7 +210,7 @@ class GatewayDirectory:
                     async with asyncio.timeout(ANSWER_S):
                         await self._poll(node)
                     self._failed.clear()
-                except (Refused, TimeoutError):
+                except Refused, TimeoutError:
                     self._failed.add(node)
             await asyncio.sleep(PAUSE_S)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 import msgspec
@@ -38,8 +38,6 @@ SILENT_PINGS_MAX = 5
 QUEUE_BYTES_MAX = 32 << 20
 WRITE_BYTES = 1 << 20
 END: Any = grpc.aio.EOF
-
-_Hello = TypeVar("_Hello")
 
 
 class LinkClosed(Exception):
@@ -91,7 +89,7 @@ class Link:
         self._queue.put(KIND_HELLO, 0, (msgspec.msgpack.encode(hello),))
         await self._flush()
 
-    async def receive_hello(self, kind: type[_Hello]) -> _Hello:
+    async def receive_hello[Hello](self, kind: type[Hello]) -> Hello:
         """Return the first frame. Raises LinkClosed."""
         while not (frames := self._parse(only_first=True)):
             await self._receive_bytes()

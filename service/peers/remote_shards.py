@@ -13,7 +13,7 @@ import struct
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
 from random import Random
-from typing import Any, TypeVar, cast, get_type_hints
+from typing import Any, cast, get_type_hints
 
 import msgspec
 import structlog
@@ -31,7 +31,6 @@ RETRY_S = 0.1
 IN_FLIGHT_MAX = 16
 """Queries in flight to one node. Kept small, because one heartbeat round releases all of them at once."""
 
-Answer = TypeVar("Answer")
 
 log = structlog.get_logger("tallymq.service.peers.remote_shards")
 
@@ -148,7 +147,7 @@ class RemoteShards:
 
     # Outgoing queries
 
-    async def ask(
+    async def ask[Answer](
         self, function: Callable[..., Answer | Awaitable[Answer]], shard: Shard, arguments: tuple[object, ...]
     ) -> Answer:
         """Run a query on a shard's leader. Raises Refused; NOT_LEADER if no leader can be reached."""

@@ -9,7 +9,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from random import Random
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from tallymq.raftlog.membership import NODES_MAX
 from tallymq.service.core.tasks import Tasks
@@ -17,10 +17,8 @@ from tallymq.service.core.tasks import Tasks
 ANSWER_WAIT_S = 5.0
 """Enough for a round trip plus one heartbeat round or log entry. A reply that takes longer than an election is lost."""
 
-Reply = TypeVar("Reply")
 
-
-class PeerRpc(Generic[Reply]):
+class PeerRpc[Reply]:
     """The outgoing and incoming requests of one kind on one node."""
 
     def __init__(self, random: Random, on_error: Callable[[BaseException], None], in_flight_max: int) -> None:

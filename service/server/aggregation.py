@@ -71,7 +71,7 @@ def _fetch(address: Address, path: str) -> bytes | None:
     try:
         connection.request("GET", path, headers={"Accept": "application/json"})
         return connection.getresponse().read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
     finally:
         connection.close()

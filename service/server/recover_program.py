@@ -87,7 +87,7 @@ def _report(remains: Remains, settings: ServerSettings) -> Iterator[str]:
     yield ""
     rows = [("SHARD", "FROM", "LAST INDEX", "LAST WRITE", "TOPICS"), *map(_row, remains.shards)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    yield from ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    yield from ("  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows)
     yield ""
     yield "Lost: whatever the cluster acknowledged after a shard's last write. Messages consumed since then come again."
     if missing := [str(each.shard) for each in remains.shards if not each.last_index]:

@@ -326,7 +326,7 @@ class Stream:
         self.replies = iter(replies)
         self.written: list[messaging_pb2.SubscribeRequest] = []
 
-    def stream_stream(self, _path: str) -> "Callable[[], Stream]":
+    def stream_stream(self, _path: str) -> Callable[[], Stream]:
         return lambda: self
 
     async def read(self) -> object:

@@ -89,7 +89,7 @@ class Field:
         elif self._has_clocks:
             node.environment = self._clock(node)
 
-    def __enter__(self) -> "Field":
+    def __enter__(self) -> Field:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -134,7 +134,7 @@ class Load:
             "administrator", "tests.workloads.administering", ["--addresses", addresses, *shown], folder
         )
 
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> Load:
         return self
 
     def __exit__(self, *_: object) -> None:

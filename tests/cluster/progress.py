@@ -60,7 +60,7 @@ class Progress:
             groups = sorted({group for group, _ in self._waiting})
             raise TimeoutError(f"stranded: {len(self._waiting)} deliveries to the consumers at {groups}") from None
 
-    async def _produce(self, client: "_Client", sending_s: float) -> None:
+    async def _produce(self, client: _Client, sending_s: float) -> None:
         until_s = time.monotonic() + sending_s
         while (began_s := time.monotonic()) < until_s:
             keys = [os.urandom(8).hex() for _ in range(self._size)]
@@ -73,7 +73,7 @@ class Progress:
             await client.call("Commit", broker_pb2.EndTransactionRequest(transaction_id=prepared.transaction_id))
             await asyncio.sleep(began_s + SEND_EVERY_S - time.monotonic())
 
-    async def _consume(self, client: "_Client", name: str) -> None:
+    async def _consume(self, client: _Client, name: str) -> None:
         request = broker_pb2.ReceiveRequest(
             topic=self._topic, consumer_group=f"{self._topic}-{name}", max_messages=100, wait_ms=POLL_MS
         )

@@ -104,7 +104,10 @@ def test_rotations_under_load_fail_no_call(tmp_path, rotations):
                     for server, path in zip(servers, paths, strict=True):
                         peer_port = [] if server is gateway else [server.peer_port]
                         wait_presented([server.client_port, server.metrics_port, *peer_port], path, probe)
-                    wait_for("calls", lambda: all(map(int.__gt__, calls, before)) or any(at.done() for at in loads))  # noqa: B023 - awaited here
+                    wait_for(
+                        "calls",
+                        lambda: all(map(int.__gt__, calls, before, strict=False)) or any(at.done() for at in loads),  # noqa: B023 - awaited here
+                    )
             finally:
                 stop.set()
             for each in loads:

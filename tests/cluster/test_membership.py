@@ -191,7 +191,7 @@ def kill_the_leader(operated: Operated) -> None:
     leader.start()
 
 
-def watch(operated: Operated, operation: int, *servers: str) -> "subprocess.Popen[str]":
+def watch(operated: Operated, operation: int, *servers: str) -> subprocess.Popen[str]:
     """Start `tallymq operation wait`, connected only to `servers` if any are given."""
     server = ",".join(servers) or operated.cluster.addresses
     words = [sys.executable, "-m", "tallymq.cli", "--server", server, "operation", "wait", str(operation)]
@@ -199,7 +199,7 @@ def watch(operated: Operated, operation: int, *servers: str) -> "subprocess.Pope
         return subprocess.Popen(words, stdout=said, stderr=said, stdin=subprocess.DEVNULL, text=True)
 
 
-def end(program: "subprocess.Popen[Any]", how: signal.Signals) -> int:
+def end(program: subprocess.Popen[Any], how: signal.Signals) -> int:
     program.send_signal(how)
     return program.wait(END_S)
 

@@ -87,7 +87,7 @@ def recorded_part(found, recorded):
     if isinstance(found, dict) and isinstance(recorded, dict):
         return {name: recorded_part(found[name], value) for name, value in recorded.items() if name in found}
     if isinstance(found, list) and isinstance(recorded, list) and len(found) == len(recorded):
-        return list(map(recorded_part, found, recorded))
+        return list(map(recorded_part, found, recorded, strict=False))
     return found
 
 

@@ -30,7 +30,7 @@ class Device:
         client.connect(host, int(port), keepalive=600, clean_start=False, properties=session)
         self.is_resumed = self._reply().session_present
 
-    def __enter__(self) -> "Device":
+    def __enter__(self) -> Device:
         return self
 
     def __exit__(self, *_: object) -> None:

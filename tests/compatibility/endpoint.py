@@ -37,7 +37,7 @@ class Endpoint(ThreadingHTTPServer):
 
         wait_for(f"the address {self.server_address}", is_bound, timeout_s=600)
 
-    def __enter__(self) -> "Endpoint":
+    def __enter__(self) -> Endpoint:
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
         return self
 

@@ -109,7 +109,7 @@ class MixedFeatures:
             await remoting.leave_work(port, "", name, check_after_s=1)
             assert await remoting.finish_work(following, "", name, 2) == {b"unread": 0, b"in doubt": 0}
 
-        await asyncio.gather(*map(hand_over, self._remoting, self._remoting[1:] + self._remoting[:1]))
+        await asyncio.gather(*map(hand_over, self._remoting, self._remoting[1:] + self._remoting[:1], strict=False))
 
     def _wait_for_webhook(self, endpoint: Endpoint) -> None:
         wait_for("the webhook", lambda: {event["data"] for event in endpoint.events("/")} == set(self._published))

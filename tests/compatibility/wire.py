@@ -25,7 +25,7 @@ class Wire:
     def __init__(self, cluster: Cluster) -> None:
         self.channels = [node.channel() for node in cluster.nodes]
 
-    def __enter__(self) -> "Wire":
+    def __enter__(self) -> Wire:
         return self
 
     def __exit__(self, *_: object) -> None:

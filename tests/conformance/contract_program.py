@@ -39,7 +39,7 @@ async def own_transaction(db: psycopg.AsyncConnection) -> AsyncIterator[None]:
             yield
         finally:
             await db.execute("COMMIT")  # After a failed statement, this rolls back.
-    except (psycopg.Error, grpc.RpcError):
+    except psycopg.Error, grpc.RpcError:
         logging.getLogger(__name__).exception("A step after the application's transaction has failed")
 
 

@@ -124,6 +124,6 @@ class Database:
         try:
             for statement in self.dialect.insert_fence_unless_locked:
                 self.run(statement.format(transaction_id, int(time.time() * 1_000)))
-        except (psycopg.IntegrityError, psycopg.OperationalError, pymysql.IntegrityError, pymysql.OperationalError):
+        except psycopg.IntegrityError, psycopg.OperationalError, pymysql.IntegrityError, pymysql.OperationalError:
             return False
         return True

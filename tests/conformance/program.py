@@ -41,7 +41,7 @@ class Program:
         return self._process.pid
 
     @contextlib.contextmanager
-    def another(self) -> Iterator["Program"]:
+    def another(self) -> Iterator[Program]:
         """Yield a second instance of the program, with a log beside this one's."""
         second = Program(self._command, self.log.with_suffix(".second.log"))
         try:
@@ -130,13 +130,13 @@ class Program:
 
         return wait_for(what, look_while_alive, timeout_s, pause_s)
 
-    def begin(self, label: str, **fields: object) -> "Transaction":
+    def begin(self, label: str, **fields: object) -> Transaction:
         """Open a sender's transaction."""
         transaction = Transaction(self, f"t{next(self._numbers)}", label)
         transaction.run("begin", **fields)
         return transaction
 
-    def call(self, command: str, **fields: object) -> "Transaction":
+    def call(self, command: str, **fields: object) -> Transaction:
         """Start a `send` or a `read`, which has no steps and only an outcome."""
         call = Transaction(self, f"c{next(self._numbers)}", command)
         call.send(command, **fields)
@@ -152,12 +152,12 @@ class Program:
         self.send("flush", id=identifier, timeout_ms=timeout_ms)
         return self.expect(event="flushed", id=identifier)["finished"]
 
-    def take_handler(self, **fields: object) -> "Transaction | None":
+    def take_handler(self, **fields: object) -> Transaction | None:
         """Return the transaction of a handler that waits for its first command."""
         event = self.take(event="handling", **fields)
         return event and Transaction(self, event["id"], event["label"], event)
 
-    def handler(self, **fields: object) -> "Transaction":
+    def handler(self, **fields: object) -> Transaction:
         return self.wait_for(f"a call of the handler {fields or ''}", lambda: self.take_handler(**fields))
 
     def _read_events(self) -> None:
@@ -165,7 +165,7 @@ class Program:
             self._note("<", line.decode(errors="replace"))
             try:
                 self._events.append({**json.loads(line)})
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 self._problem = f"wrote {line[:80]!r} to stdout, which is no JSON object,"
         self._problem = self._problem or "exited"
 

@@ -48,7 +48,7 @@ class Console:
         self.errors: list[str] = []
         self._open_tab()
 
-    def other_tab(self) -> "Console":
+    def other_tab(self) -> Console:
         """Return a second tab of this browser. It shares the cookies and `errors`."""
         other = copy.copy(self)
         other._open_tab()

@@ -8,11 +8,9 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tallymq import TallyError
-
-Result = TypeVar("Result")
 
 COUNTS_FILE = "counts.json"
 RETRY_S = 1.0
@@ -80,7 +78,7 @@ class Activities:
         threading.Thread(target=report, daemon=True).start()
 
 
-def persist(call: Callable[..., Result], *arguments: object, **options: object) -> Result | None:
+def persist[Result](call: Callable[..., Result], *arguments: object, **options: object) -> Result | None:
     """Repeat an administrative call until it succeeds, or finds that what it deletes is gone."""
     while True:
         try:

@@ -85,7 +85,7 @@ def _recover(files: Mapping[str, bytes], pairs: Pairs = (), *, may_lose: bool = 
     try:
         check_format(store)
         log = NodeLog.open(disk, store, replace(SETTINGS, may_lose=lambda _: may_lose))
-    except (LogDamaged, LogFull, DirectoryFormatUnknown):
+    except LogDamaged, LogFull, DirectoryFormatUnknown:
         return
     for shard in (0, 1, 2):
         known = log.shard_state(shard)
@@ -237,7 +237,7 @@ def read_mark(data: bytes) -> None:
     """Decode the store's checkpoint. It must be rejected or round-trip."""
     try:
         mark = decode_checkpoint(data)
-    except (DirectoryFormatUnknown, struct.error, UnicodeDecodeError):
+    except DirectoryFormatUnknown, struct.error, UnicodeDecodeError:
         return
     assert decode_checkpoint(encode_checkpoint(mark)) == mark
 
@@ -288,7 +288,7 @@ def read_state(data: bytes) -> None:
     for shape in _shapes():
         try:
             value = draft.decode(data, shape)
-        except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError):
+        except msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError:
             continue
         assert draft.decode(msgspec.msgpack.encode(value), shape) == value
 

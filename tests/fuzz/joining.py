@@ -33,7 +33,7 @@ def read_token(data: bytes) -> None:
     try:
         text = data.decode()
         assert tokens.parse(text).text == text.strip()
-    except (UnicodeDecodeError, tokens.TokenUnreadable):
+    except UnicodeDecodeError, tokens.TokenUnreadable:
         return
 
 

@@ -125,7 +125,7 @@ def read_entry(data: bytes) -> None:
     """Decode an entry's payload, as received from a peer or read from the log."""
     try:
         codec.decode_entry(7, data)
-    except (codec.DecodeError, codec.UnknownEntry):
+    except codec.DecodeError, codec.UnknownEntry:
         return
 
 

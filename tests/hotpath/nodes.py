@@ -64,7 +64,7 @@ class VirtualLinks:
         self.messages = 0
         """How many messages of any kind this node has sent."""
 
-    def join(self, others: "Sequence[VirtualLinks]") -> None:
+    def join(self, others: Sequence[VirtualLinks]) -> None:
         """Connect to each of these nodes."""
         for other in others:
             self._others[other.node] = other

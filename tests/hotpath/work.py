@@ -85,7 +85,7 @@ class Stream:
         self._requests.put_nowait(maker.prepare(correlation) if kind == "transactions" else maker.publish(correlation))
         await done
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         """Fail the waiters of a failed stream. Timers keep the virtual loop running, so they would wait forever."""
         if not task.cancelled() and (failure := task.exception()) is not None:
             for _, done in self._waiting.values():

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import SimpleQueue
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tests.mutants.catalogue import Mutant, load
 from tests.mutants.site import Site
@@ -37,9 +37,6 @@ UNKNOWN_NAME = re.compile(r"(?:Error: name|import name|no attribute|module named
 """Matches Python's errors about a name that does not exist."""
 BROKEN_SEED = re.compile(r"^seed (\d+): ", re.MULTILINE)
 """Matches the simulator's report of a failing seed."""
-
-Job = TypeVar("Job")
-Result = TypeVar("Result")
 
 
 class Verdict(NamedTuple):
@@ -96,7 +93,9 @@ def choose(mutants: Sequence[Mutant], only: str, sample: int, seed: int) -> list
     return (chosen + chosen)[first : first + sample]
 
 
-def _spread(sites: Sequence[Site], jobs: Sequence[Job], work: Callable[[Site, Job], Result]) -> list[Result]:
+def _spread[Job, Result](
+    sites: Sequence[Site], jobs: Sequence[Job], work: Callable[[Site, Job], Result]
+) -> list[Result]:
     """Do each job in the next free site, and return the results in the order of the jobs."""
     free: SimpleQueue[Site] = SimpleQueue()
     for site in sites:

@@ -1,14 +1,11 @@
 """The commands and servers that the tests' helpers hand out are really the pinned releases."""
 
-import json
-import re
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from tests.conformance.database import DIALECTS
-from tests.conformance.libraries import command_of, go_program
+from tests.conformance.libraries import command_of
 from tests.support import toolchains
 from tests.support.newest import PINS
 from tests.support.paths import ROOT

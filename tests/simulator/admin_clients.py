@@ -39,7 +39,7 @@ class AdminClient(Producer):
 
     timeout_us = 8_000_000
 
-    def __init__(self, world: "World", name: str, number: int) -> None:
+    def __init__(self, world: World, name: str, number: int) -> None:
         super().__init__(world, name, number)
         self.deleted = 0
         """The number of dead letters deleted."""
@@ -74,7 +74,7 @@ class AdminClient(Producer):
         shard = self.chance.choice(shards)
         return Place(self._name, shard, [queue for queue, at in enumerate(shards) if at == shard], len(shards))
 
-    def _consume(self) -> Generator[Sleep | Call, Answer | None, None]:
+    def _consume(self) -> Generator[Sleep | Call, Answer | None]:
         """Fetch messages without acknowledging them, or occasionally delete the group."""
         chance = self.chance.random()
         if chance < 0.15:
@@ -92,7 +92,7 @@ class AdminClient(Producer):
             if is_given and self.world.shape.gives_up:
                 yield from self._give_up(answer.value)
 
-    def _give_up(self, deliveries: "Sequence[Delivered]") -> Generator[Sleep | Call, Answer | None, None]:
+    def _give_up(self, deliveries: Sequence[Delivered]) -> Generator[Sleep | Call, Answer | None]:
         """Dead-letter the fetched messages, and sometimes delete the dead letters."""
         shards = self._shards[self._name]
         for given in deliveries:
@@ -104,18 +104,18 @@ class AdminClient(Producer):
             if self.chance.random() < 0.5:
                 yield from self._delete_dead_letters(shards[given.queue], given.queue)
 
-    def _delete_dead_letters(self, shard: int, queue: int) -> Generator[Sleep | Call, Answer | None, None]:
+    def _delete_dead_letters(self, shard: int, queue: int) -> Generator[Sleep | Call, Answer | None]:
         gone = admin_pb2.DeleteDeadLettersRequest(group=GROUP, topic=self._name, queue=queue)
         answer = yield from self._ask(shard, lambda service: service.admin.delete_dead_letters(gone, Principal()))
         if answer.outcome is Outcome.OK and not isinstance(answer.value, Refused):
             self.deleted += answer.value.deleted
 
     def _ask(
-        self, shard: int, call: Callable[["Service"], Coroutine[Any, Any, object]]
+        self, shard: int, call: Callable[[Service], Coroutine[Any, Any, object]]
     ) -> Generator[Sleep | Call, Answer | None, Answer]:
         """Try nodes until one is the shard's leader, since only the leader has messages to deliver."""
 
-        def ask(node: "Node", number: int, answered: Answered) -> None:
+        def ask(node: Node, number: int, answered: Answered) -> None:
             if node.handles[number].is_leader:
                 node.duties.service.ask(call, answered)
             else:
@@ -127,7 +127,7 @@ class AdminClient(Producer):
                 break
         return answer
 
-    def _call(self, call: TopicCall, name: str, queues: int = 0) -> Generator[Sleep | Call, Answer | None, None]:
+    def _call(self, call: TopicCall, name: str, queues: int = 0) -> Generator[Sleep | Call, Answer | None]:
         """Create, get or delete a topic, and record the outcome in the history."""
         began_us = self.world.now_us
         answer = yield from self._ask(METADATA_SHARD, lambda service: _begin(service.admin, call, name, queues))
@@ -156,7 +156,7 @@ class AdminClient(Producer):
         )
 
 
-def _begin(admin: "Admin", call: TopicCall, name: str, queues: int) -> Coroutine[Any, Any, "Message"]:
+def _begin(admin: Admin, call: TopicCall, name: str, queues: int) -> Coroutine[Any, Any, Message]:
     if call is TopicCall.CREATE:
         return admin.create_topic(admin_pb2.CreateTopicRequest(name=name, queue_count=queues), Principal())
     if call is TopicCall.DELETE:

@@ -27,7 +27,7 @@ CHECKS_AT_ONCE = 10
 class BackgroundWork:
     """The background work of one node process."""
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
         self._world = node.world
         self._flushing = False

@@ -59,7 +59,7 @@ class Answer:
     """Whether every earlier attempt definitely had no effect."""
 
 
-Script = Generator[Sleep | Call, Answer | None, None]
+Script = Generator[Sleep | Call, Answer | None]
 
 
 class Client:
@@ -67,7 +67,7 @@ class Client:
 
     timeout_us = TIMEOUT_US
 
-    def __init__(self, world: "World", name: str, number: int) -> None:
+    def __init__(self, world: World, name: str, number: int) -> None:
         self.world = world
         self.name = name
         self.chance = world.random(f"client {name}")
@@ -111,7 +111,7 @@ class Client:
             return
         node.do(node.life, self._take, node, number, call)
 
-    def _take(self, node: "Node", number: int, call: Call) -> None:
+    def _take(self, node: Node, number: int, call: Call) -> None:
         handle = node.handles[call.shard]
         node.touched = (call.shard,)
 
@@ -148,7 +148,7 @@ class Client:
     ) -> Generator[Sleep | Call, Answer | None, Answer]:
         """Read a shard's state linearizably, without appending an entry."""
 
-        def ask(node: "Node", number: int, answered: Answered) -> None:
+        def ask(node: Node, number: int, answered: Answered) -> None:
             handle = node.handles[number]
             handle.read_for(partial(then, handle, None), answered)
 

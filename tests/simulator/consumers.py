@@ -69,7 +69,7 @@ class Consumer(Client):
             topic = f"topic-{chance.randrange(self.world.topics)}"
             yield from self._consume(topic, chance.randrange(2 * shape.shards))
 
-    def _consume(self, topic: str, queue: int) -> Generator[Sleep | Call, Answer | None, None]:
+    def _consume(self, topic: str, queue: int) -> Generator[Sleep | Call, Answer | None]:
         shard = queue % self.world.shape.shards
         began_us = self.world.now_us
         records_max = self.chance.choice((1, 5, 100))
@@ -88,9 +88,7 @@ class Consumer(Client):
         if len(records) == sum(span.count for span in leased.spans):
             yield from self._finish(shard, topic, queue, leased)
 
-    def _finish(
-        self, shard: int, topic: str, queue: int, leased: Leased
-    ) -> Generator[Sleep | Call, Answer | None, None]:
+    def _finish(self, shard: int, topic: str, queue: int, leased: Leased) -> Generator[Sleep | Call, Answer | None]:
         handling, calm = self.steps.handling(), self.world.winding_down
         ranges = tuple(LeasedRange(topic, queue, p.lease, p.first_offset, p.count) for p in leased.spans)
         if handling is Handling.LATE and not calm:
@@ -148,14 +146,14 @@ class Operator(Client):
                 return answer.value
             yield Sleep(200_000)
 
-    def _create(self, number: int) -> Generator[Sleep | Call, Answer | None, None]:
+    def _create(self, number: int) -> Generator[Sleep | Call, Answer | None]:
         shards = tuple(queue % self.world.shape.shards for queue in range(2 * self.world.shape.shards))
         made = yield from self._insist(0, CreateTopic(f"topic-{number}", shards, 0, 0))
         if not isinstance(made, TopicCreated):
             raise TypeError(f"a topic was not made: {made}")
         self.world.topics = max(self.world.topics, number + 1)
 
-    def _look(self, group: str, topic: str, queue: int) -> Generator[Sleep | Call, Answer | None, None]:
+    def _look(self, group: str, topic: str, queue: int) -> Generator[Sleep | Call, Answer | None]:
         """Record a group's progress with a linearizable read."""
         began_us = self.world.now_us
 
@@ -208,7 +206,7 @@ class Operator(Client):
         done: bool = yield from self._insist(queue % self.world.shape.shards, Barrier(), then)
         return done
 
-    def _read(self, topic: str, queue: int) -> Generator[Sleep | Call, Answer | None, None]:
+    def _read(self, topic: str, queue: int) -> Generator[Sleep | Call, Answer | None]:
         records: list[history.Record] = []
         began_us = self.world.now_us
         first_offset = next_offset = offset = 0

@@ -85,7 +85,7 @@ def is_damage_injected(disk: SimulatedDisk, log: NodeLog, shard: int, index: int
     """Return whether a fault hit the blocks that hold an entry's body now. A copy of damaged bytes does not count."""
     try:
         content, start, end = stored_range(disk, log, shard, index)
-    except (BodyDamaged, LookupError):
+    except BodyDamaged, LookupError:
         return False
     return content.is_damaged(start, end)
 

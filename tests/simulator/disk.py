@@ -27,7 +27,7 @@ class SimulatedContent(Content):
         self.bad_blocks: set[int] = set()
         self.corrupt_blocks: set[int] = set()
 
-    def after_power_cut(self, random: Random) -> "SimulatedContent":
+    def after_power_cut(self, random: Random) -> SimulatedContent:
         found = super().after_power_cut(random)
         assert isinstance(found, SimulatedContent)
         found.bad_blocks = set(self.bad_blocks)
@@ -61,7 +61,7 @@ class SimulatedContent(Content):
 class SimulatedFile(MemoryFile):
     """A `DiskFile` of a `SimulatedDisk`."""
 
-    _disk: "SimulatedDisk"
+    _disk: SimulatedDisk
     _content: SimulatedContent
 
     def read(self, offset: int, length: int) -> bytes:

@@ -21,7 +21,7 @@ RESTART_US_MIN = 1_000
 class Faults:
     """The faults of one world."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._blocks: list[list[tuple[str, str]]] = []
         self.happened = 0
@@ -79,7 +79,7 @@ class Faults:
                 node.start()
         world.network.refresh()
 
-    def _heal_node(self, node: "Node") -> None:
+    def _heal_node(self, node: Node) -> None:
         node.crash_at = node.slow_sync_us = node.wall_ahead_ms = 0
         node.crash_after_vote = False
         node.disk.failing_syncs = 0
@@ -97,22 +97,22 @@ class Faults:
 
     # Processes
 
-    def _end(self, node: "Node", fault: Fault, *, with_power: bool) -> None:
+    def _end(self, node: Node, fault: Fault, *, with_power: bool) -> None:
         if node.alive:
             self._world.crashed(node, fault.kind, with_power=with_power, down_us=fault.for_us)
 
-    def _end_all(self, fault: Fault, node: "Node") -> None:
+    def _end_all(self, fault: Fault, node: Node) -> None:
         for one in self._world.nodes.values():
             self._end(one, fault, with_power=True)
 
-    def _at_point(self, fault: Fault, node: "Node") -> None:
+    def _at_point(self, fault: Fault, node: Node) -> None:
         node.crash_at = node.points + fault.size
         self._world.point_crash[node.name] = (fault.kind.startswith("power"), fault.for_us)
 
-    def _after_vote(self, fault: Fault, node: "Node") -> None:
+    def _after_vote(self, fault: Fault, node: Node) -> None:
         node.crash_after_vote = True
 
-    def second_candidate(self, voter: "Node", candidate: str) -> None:
+    def second_candidate(self, voter: Node, candidate: str) -> None:
         """Cut the voter's power just after it sends a vote, and isolate the candidate so that another one campaigns.
 
         The candidate's vote request must not have reached the other nodes, or they would know of the term.
@@ -124,16 +124,16 @@ class Faults:
         self._block(block, 5 * self._world.shape.consensus.election_ms_max * 1_000)
         self._world.crashed(voter, f"voted for {candidate}", with_power=True, down_us=RESTART_US_MIN)
 
-    def _pause(self, fault: Fault, node: "Node") -> None:
+    def _pause(self, fault: Fault, node: Node) -> None:
         if node.alive and not node.paused:
             node.paused = True
             self._later(fault, self._resume, node, node.life)
 
-    def _resume(self, node: "Node", life: int) -> None:
+    def _resume(self, node: Node, life: int) -> None:
         if node.life == life and node.paused:
             node.resume()
 
-    def _term_ends(self, fault: Fault, node: "Node") -> None:
+    def _term_ends(self, fault: Fault, node: Node) -> None:
         """Isolate the leader of some shard."""
         leaders = [one for one in self._world.nodes.values() if any(m.is_leader for m in one.members.values())]
         leaders = [one for one in leaders if one.alive]
@@ -142,7 +142,7 @@ class Faults:
             others = [name for name in self._world.names if name != chosen]
             self._block([(chosen, name) for name in others] + [(name, chosen) for name in others], fault.for_us)
 
-    def _transfer(self, fault: Fault, node: "Node") -> None:
+    def _transfer(self, fault: Fault, node: Node) -> None:
         """Ask a shard's leader to transfer leadership."""
         world = self._world
         shard = fault.size % world.shape.shards
@@ -154,7 +154,7 @@ class Faults:
 
             leader.do(leader.life, transfer, leader, shard, fault.seed, told)
 
-    def _members(self, fault: Fault, node: "Node") -> None:
+    def _members(self, fault: Fault, node: Node) -> None:
         """Change the set of machines that should be members."""
         count = (2, 3, 3, 4, 5)[fault.size % 5]
         if self._world.shape.nodes > VOTERS_MAX:
@@ -164,16 +164,16 @@ class Faults:
 
     # Clocks
 
-    def _clock_rate(self, fault: Fault, node: "Node") -> None:
+    def _clock_rate(self, fault: Fault, node: Node) -> None:
         node.set_rate((0.2, 0.5, 2.0, 5.0)[fault.size % 4])
         self._later(fault, node.set_rate, 1.0)
 
-    def _wall_clock(self, fault: Fault, node: "Node") -> None:
+    def _wall_clock(self, fault: Fault, node: Node) -> None:
         node.wall_ahead_ms = (-3_600_000, -30_000, 30_000, 3_600_000)[fault.size % 4]
 
     # Network
 
-    def _cut(self, fault: Fault, node: "Node") -> None:
+    def _cut(self, fault: Fault, node: Node) -> None:
         order = list(fault.nodes)
         inside = order[:1] if fault.kind in ("isolate", "one way") else order[: len(order) // 2]
         if fault.kind == "bridge":
@@ -201,50 +201,50 @@ class Faults:
             self._blocks = [one for one in self._blocks if one is not block]
             self._world.network.unblock(block)
 
-    def _disconnect(self, fault: Fault, node: "Node") -> None:
+    def _disconnect(self, fault: Fault, node: Node) -> None:
         self._world.network.drop(fault.nodes[0], fault.nodes[1])
 
-    def _loss(self, fault: Fault, node: "Node") -> None:
+    def _loss(self, fault: Fault, node: Node) -> None:
         self._world.network.loss = fault.size / 200
         self._later(fault, setattr, self._world.network, "loss", 0.0)
 
-    def _duplicates(self, fault: Fault, node: "Node") -> None:
+    def _duplicates(self, fault: Fault, node: Node) -> None:
         self._world.network.duplicates = fault.size / 120
         self._later(fault, setattr, self._world.network, "duplicates", 0.0)
 
-    def _slow_network(self, fault: Fault, node: "Node") -> None:
+    def _slow_network(self, fault: Fault, node: Node) -> None:
         self._world.network.delay_us = (1_000, fault.size * 10_000)
         self._later(fault, setattr, self._world.network, "delay_us", self._world.shape.delay_us)
 
     # Disks
 
-    def _failed_sync(self, fault: Fault, node: "Node") -> None:
+    def _failed_sync(self, fault: Fault, node: Node) -> None:
         node.disk.failing_syncs = 1
 
-    def _slow_sync(self, fault: Fault, node: "Node") -> None:
+    def _slow_sync(self, fault: Fault, node: Node) -> None:
         node.slow_sync_us = fault.size * 20_000
         self._later(fault, setattr, node, "slow_sync_us", 0)
 
-    def _full_disk(self, fault: Fault, node: "Node") -> None:
+    def _full_disk(self, fault: Fault, node: Node) -> None:
         node.disk.capacity = node.disk.used_bytes() + 4096 * (fault.size % 4)
         # The store may or may not be full as well: the log's preallocated space and the store's run out separately.
         node.store.is_full = bool(fault.size & 4)
         self._later(fault, self._free_disk, node)
 
     @staticmethod
-    def _free_disk(node: "Node") -> None:
+    def _free_disk(node: Node) -> None:
         node.disk.capacity = 1 << 40
         node.store.is_full = False
 
-    def _stalled_store(self, fault: Fault, node: "Node") -> None:
+    def _stalled_store(self, fault: Fault, node: Node) -> None:
         node.store.stalled = True
         self._later(fault, setattr, node.store, "stalled", False)
 
-    def _may_lose(self, node: "Node") -> bool:
+    def _may_lose(self, node: Node) -> bool:
         """Return whether this node may be lost permanently, in addition to those already lost."""
         return self._world.roster.may_lose(node)
 
-    def _lost_disk(self, fault: Fault, node: "Node") -> None:
+    def _lost_disk(self, fault: Fault, node: Node) -> None:
         if self._may_lose(node) and not node.is_lost:
             if node.alive:
                 self._world.crashed(node, "lost disk", with_power=True, down_us=1 << 50)
@@ -252,7 +252,7 @@ class Faults:
             node.disk.wipe()
             node.store.wipe()
 
-    def _damage(self, fault: Fault, node: "Node") -> None:
+    def _damage(self, fault: Fault, node: Node) -> None:
         """While the node is down, damage data that was synced and is recorded as synced."""
         if not self._may_lose(node) or node.is_lost:
             return
@@ -271,7 +271,7 @@ class Faults:
         content, end = files[chance.randrange(len(files))] if chance.random() < 0.5 else files[-1]
         content.damage(lambda data: _damaged(data, fault.kind, end, chance))
 
-    def _decay(self, fault: Fault, node: "Node") -> None:
+    def _decay(self, fault: Fault, node: Node) -> None:
         """Corrupt data that the next start must read: flip a bit, zero a block or make a block unreadable.
 
         This may hit a node that is still being rebuilt after earlier damage, but never a majority.
@@ -284,7 +284,7 @@ class Faults:
         self._world.note("decays", node.name, found)
         node.decayed_at = max(node.decayed_at, found)
 
-    def _lose_end(self, fault: Fault, node: "Node") -> None:
+    def _lose_end(self, fault: Fault, node: Node) -> None:
         """Kill a node or cut its power, and damage one file at the end of its log."""
         if not self._may_lose(node) or node.is_lost or node.damaged or not node.alive:
             return

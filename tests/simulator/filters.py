@@ -20,7 +20,7 @@ from tests.workloads.history import Outcome
 
 TOPIC = "topic-0"
 CHOICES = ("a", "b", "a || b", "b || c", "")
-Steps = Generator[Sleep | Call, Answer | None, None]
+Steps = Generator[Sleep | Call, Answer | None]
 
 
 def _tagged(handle: Handle, damaged: list[Reference], reference: Reference) -> bytes:

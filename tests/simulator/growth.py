@@ -71,11 +71,11 @@ class Ledger:
 class GrowthClient(AdminClient):
     """Creates and grows a topic, produces to it, or consumes it."""
 
-    def __init__(self, world: "World", ledger: Ledger, role: str, number: int) -> None:
+    def __init__(self, world: World, ledger: Ledger, role: str, number: int) -> None:
         super().__init__(world, f"{ledger.name}-{role}", number)
         self.ledger = ledger
 
-    def _insist(self, shard: int, call: Callable[["Service"], Any]) -> Steps:
+    def _insist(self, shard: int, call: Callable[[Service], Any]) -> Steps:
         """Repeat a call until it has a reply, or an error that a retry cannot end."""
         while True:
             answer = yield from self._ask(shard, call)
@@ -181,13 +181,13 @@ def _is_stored(result: object) -> bool:
     return not isinstance(result, Refused)
 
 
-def start_growth(world: "World") -> list[GrowthClient]:
+def start_growth(world: World) -> list[GrowthClient]:
     """Start the clients of both topics. They finish once every group has got everything."""
     clients = []
     for number, ledger in enumerate((Ledger("growing", is_ordered=False), Ledger("growing-by-key", is_ordered=True))):
         roles = ("operator", "producer", *GROUPS)
         own = [GrowthClient(world, ledger, role, 6_000 + 10 * number + place) for place, role in enumerate(roles)]
-        scripts = (own[0].operate(), own[1].produce(), *map(GrowthClient.consume, own[2:], GROUPS))
+        scripts = (own[0].operate(), own[1].produce(), *map(GrowthClient.consume, own[2:], GROUPS, strict=False))
         for client, script in zip(own, scripts, strict=True):
             client.start(script)
         clients += own

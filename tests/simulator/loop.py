@@ -34,7 +34,7 @@ class _Task(asyncio.Task[Any]):
 class ProcessLoop(asyncio.AbstractEventLoop):
     """Runs on its machine's clock until `end`. An exception from a callback aborts the node's current event."""
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
         self._life = node.life
         self._ready: deque[tuple[asyncio.Handle, Work]] = deque()

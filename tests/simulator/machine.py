@@ -14,7 +14,7 @@ EPOCH_MS = 1_800_000_000_000
 class Machine:
     """A machine. `disk_life` counts how often its disk was replaced."""
 
-    def __init__(self, world: "World", name: str) -> None:
+    def __init__(self, world: World, name: str) -> None:
         self.world = world
         self.name = name
         self.disk_life = 0

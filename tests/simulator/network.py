@@ -45,7 +45,7 @@ class Link:
 class Network:
     """All links. `blocked` counts the active faults that block each direction."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.chance = world.random("network")
         shape = world.shape

@@ -55,7 +55,7 @@ TIMER_US_MIN = 500
 class Node(Machine):
     """A machine whose disk outlives its process. `life` counts process starts and `disk_life` disk replacements."""
 
-    def __init__(self, world: "World", name: str) -> None:
+    def __init__(self, world: World, name: str) -> None:
         super().__init__(world, name)
         self.chance = world.random(f"node {name}")
         self.disk = SimulatedDisk(self.chance)
@@ -124,7 +124,7 @@ class Node(Machine):
         except Crash as crash:
             self.world.crashed(self, str(crash))
             return
-        except (LogFull, StoreFull):
+        except LogFull, StoreFull:
             self.world.crashed(self, "no room to start", with_power=False, down_us=START_AGAIN_US)
             return
         except LogDamaged as error:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 class Peers:
     """The peers of one node process."""
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
         self._greetings: dict[str, Greeting] = {}
         self.roster: Roster = EmptyRoster()

@@ -53,7 +53,7 @@ class Placer(Reconciler):
         voters, learners = self._wished(shard)
         return DesiredMembers(voters - lost, learners - lost)
 
-    def _place(self, node: "Node", shard: int, answered: Answered) -> None:
+    def _place(self, node: Node, shard: int, answered: Answered) -> None:
         """Make a shard's leader take the next step. Answer with a Refusal, or with None once the step is done."""
         handle, member = node.handles[shard], node.members[shard]
         if not handle.is_leader:
@@ -70,7 +70,7 @@ class Placer(Reconciler):
             self.world.note("place", node.name, shard, wanted)
             change(wanted, node, shard, answered)
 
-    def _next_change(self, node: "Node", shard: int) -> Change | None:
+    def _next_change(self, node: Node, shard: int) -> Change | None:
         handle = node.handles[shard]
         joined = {name: Member(name, "", 0) for name in self.wanted if not self.world.nodes[name].is_lost}
         heard = self.world.network.connected(node.name)

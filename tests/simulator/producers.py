@@ -136,7 +136,7 @@ class Producer(Client):
         wrong_ms = {Rejection.DEADLINE_PASSED: DEADLINE_MS, Rejection.DEADLINE_TOO_FAR: -DEADLINE_MS}.get(refusal, 0)
         self.clocks_ahead_ms[shard] = self.clocks_ahead_ms.get(shard, 0) + wrong_ms
 
-    def _publish(self) -> Generator[Sleep | Call, Answer | None, None]:
+    def _publish(self) -> Generator[Sleep | Call, Answer | None]:
         frame = self._frame()
         began_us = self.world.now_us
         command = Publish(frame.identity, PRODUCER_GROUP, PRINCIPAL, frame.batches)
@@ -151,7 +151,7 @@ class Producer(Client):
 
     # Transactions
 
-    def _transact(self) -> Generator[Sleep | Call, Answer | None, None]:
+    def _transact(self) -> Generator[Sleep | Call, Answer | None]:
         frame = self._frame()
         # The state machine treats each record as its own transaction. A decision on one half batch is atomic, so a
         # frame of one batch is always decided as a whole; a frame of two batches only if no other client contradicts
@@ -199,12 +199,12 @@ class Producer(Client):
             held.parts.append((name, decisions))
         return held
 
-    def _decide_all(self, held: Open) -> Generator[Sleep | Call, Answer | None, None]:
+    def _decide_all(self, held: Open) -> Generator[Sleep | Call, Answer | None]:
         for name, decisions in held.parts:
             wanted = self.world.bank.decide(name, commit=self.chance.random() < 0.7)
             yield from self._decide(held.shard, name, decisions, wanted, "call")
 
-    def _contradict(self) -> Generator[Sleep | Call, Answer | None, None]:
+    def _contradict(self) -> Generator[Sleep | Call, Answer | None]:
         opens = self.world.opens
         if not opens:
             return
@@ -220,7 +220,7 @@ class Producer(Client):
         wanted: history.Decision,
         by: str,
         part: tuple[str, ...] = (),
-    ) -> Generator[Sleep | Call, Answer | None, None]:
+    ) -> Generator[Sleep | Call, Answer | None]:
         is_commit = wanted is history.Decision.COMMITTED
         asked = tuple(
             Decision(
@@ -276,7 +276,7 @@ class Answerer(Producer):
 class Bank:
     """The producers' database: the messages of each transaction, and its final outcome."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._decided: dict[str, history.Decision] = {}
         self.transaction_of: dict[str, str] = {}

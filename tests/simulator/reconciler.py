@@ -33,7 +33,7 @@ NOTHING_YET = "nothing yet"
 """The result of a step that must wait, for example for a machine that lost its disk. The members are unchanged."""
 
 
-def look(node: "Node", shard: int, answered: Answered) -> None:
+def look(node: Node, shard: int, answered: Answered) -> None:
     """Answer with a linearizable read of the configuration and whether it is applied."""
     member = node.members[shard]
 
@@ -43,7 +43,7 @@ def look(node: "Node", shard: int, answered: Answered) -> None:
     node.handles[shard].read_for(then, answered)
 
 
-def change(wanted: Change, node: "Node", shard: int, answered: Answered) -> None:
+def change(wanted: Change, node: Node, shard: int, answered: Answered) -> None:
     """Request one membership change. Answer with a Refusal, or with None once it is done."""
 
     def done(outcome: ProposalOutcome) -> None:
@@ -81,7 +81,9 @@ class Reconciler(Client):
             yield Sleep(self.chance.randrange(*(PAUSE_US if self._has_work(found) else PATIENCE_US)))
 
     def _has_work(self, found: list[Configuration]) -> bool:
-        return len(found) < self.world.shape.shards or not all(map(self._is_done, range(len(found)), found))
+        return len(found) < self.world.shape.shards or not all(
+            map(self._is_done, range(len(found)), found, strict=False)
+        )
 
     def _is_done(self, shard: int, found: Configuration) -> bool:
         return not found.learners and self._next(shard, found) is None and {p.node for p in found.voters} == self.wanted
@@ -144,7 +146,7 @@ class Reconciler(Client):
                 node.replace()
 
 
-def transfer(node: "Node", shard: int, number: int, told: Callable[[ChangeRejection | None], None]) -> None:
+def transfer(node: Node, shard: int, number: int, told: Callable[[ChangeRejection | None], None]) -> None:
     """Make a leader transfer leadership to one of the other voters."""
     member = node.members[shard]
     others = sorted(member.configuration.voter_names - {member.member})

@@ -180,7 +180,7 @@ class RedriveClient(GrowthClient):
                 ledger.finished[group].add(message)
 
 
-async def trim_and_compact(name: str, queue: int, service: "Service") -> None:
+async def trim_and_compact(name: str, queue: int, service: Service) -> None:
     """Do what the controllers of retention and of dead letters would."""
     cluster, topic = service.cluster, service.cluster.topic(name)
     shard, position = cluster.shard_of_queue(topic, queue), GroupPosition(WORKER, name, topic.topic_id, queue)
@@ -188,7 +188,7 @@ async def trim_and_compact(name: str, queue: int, service: "Service") -> None:
     await compact(cluster, shard, position, dead_letters.stored(shard.view, position, 0, 100))
 
 
-def start_redrive(world: "World") -> list[RedriveClient]:
+def start_redrive(world: World) -> list[RedriveClient]:
     """Start the clients. They finish once both groups have acknowledged everything."""
     ledger, roles = RedriveLedger("redriven", is_ordered=True), ("operator", "producer", WORKER, BYSTANDER)
     clients = [RedriveClient(world, ledger, role, 6_100 + number) for number, role in enumerate(roles)]

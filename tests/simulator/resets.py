@@ -38,7 +38,7 @@ class Resetter(AdminClient):
             if self.world.is_made:
                 yield from self._reset(request)
 
-    def _reset(self, request: pb.ResetGroupRequest) -> Generator[Sleep | Call, Answer | None, None]:
+    def _reset(self, request: pb.ResetGroupRequest) -> Generator[Sleep | Call, Answer | None]:
         began_us, is_first = self.world.now_us, True
         while True:
             answer = yield from self._ask(

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class Roster:
     """The configurations of one world. Index 0 is the bootstrap configuration."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._applied = [
             [
@@ -48,7 +48,7 @@ class Roster:
 
     # Events
 
-    def appended(self, shard: int, index: int, term: int, payload: "Payload") -> None:
+    def appended(self, shard: int, index: int, term: int, payload: Payload) -> None:
         """Record that a node appended a configuration entry."""
         configuration = decode_configuration(payload)
         self._said[shard][index, term, crc32(payload)] = configuration
@@ -60,7 +60,7 @@ class Roster:
         name = node_of(member)
         return 0 if member == name else self._world.nodes[name].disk_life
 
-    def applied(self, shard: int, index: int, payload: "Payload") -> None:
+    def applied(self, shard: int, index: int, payload: Payload) -> None:
         """Record that a node applied an entry."""
         applied = self._applied[shard]
         if is_configuration(payload) and index > applied[-1][0]:
@@ -99,7 +99,7 @@ class Roster:
         """Return which of its machine's disks a member lives on."""
         return self._disks.get((shard, member), 0)
 
-    def may_lose(self, node: "Node") -> bool:
+    def may_lose(self, node: Node) -> bool:
         """Return whether losing this node leaves a majority in every configuration that may be in effect."""
         return all(
             2 * sum(self._is_lost_with(node, shard, place) for place in found.voters) < len(found.voters)
@@ -123,7 +123,7 @@ class Roster:
         after = self._applied[shard][-1][0]
         return [(at, found) for (at, _, _), found in self._said[shard].items() if at > after]
 
-    def _is_lost_with(self, node: "Node", shard: int, place: Place) -> bool:
+    def _is_lost_with(self, node: Node, shard: int, place: Place) -> bool:
         return place.node == node.name or self._may_be_lost(shard, place)
 
     def _may_be_lost(self, shard: int, place: Place) -> bool:

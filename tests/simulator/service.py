@@ -34,7 +34,7 @@ class Host:
 
     write_error = None
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
         self.sees_peers = False
 
@@ -64,7 +64,7 @@ class Host:
 class Service:
     """The service of one node process."""
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self._loop = node.loop
         self.host = Host(node)
         self._cluster = Cluster(
@@ -116,14 +116,14 @@ class Service:
         """Handle a report or query about shards from a peer's service."""
         self._parts.events.peer_message(peer, payload)
 
-    def ask(self, call: Callable[["Service"], Coroutine[Any, Any, object]], answered: "Answered") -> None:
+    def ask(self, call: Callable[[Service], Coroutine[Any, Any, object]], answered: Answered) -> None:
         """Run a call and answer with its reply. A definite error other than NOT_LEADER also counts as a reply."""
         task = self._loop.create_task(call(self))
         self._asked.add(task)
         # Answer outside the task, which would otherwise capture a Crash.
         task.add_done_callback(partial(self._answer, answered))
 
-    def _answer(self, answered: "Answered", task: asyncio.Task[object]) -> None:
+    def _answer(self, answered: Answered, task: asyncio.Task[object]) -> None:
         self._asked.discard(task)
         if self._loop.is_over:
             return

@@ -26,7 +26,7 @@ PROBE_US = 2 * SECOND_US
 class Silence:
     """The lasting faults of one world. Creating it makes the members watch their links."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.members = sorted(place.node for place in world.roster.newest(METADATA_SHARD).places)
         for name in self.members:

@@ -40,7 +40,7 @@ ERASURE_CHANCE = 0.1
 class NodeSnapshots:
     """The snapshots and reclamation of one node process."""
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
         self._world = node.world
         self._due_us = -1

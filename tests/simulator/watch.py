@@ -57,7 +57,7 @@ class ShardShadow:
             return self.terms
         return [0] * (index - 1) + [term]
 
-    def same(self, other: "ShardShadow") -> bool:
+    def same(self, other: ShardShadow) -> bool:
         if (self.storage_id, self.term, self.voted_for) != (other.storage_id, other.term, other.voted_for):
             return False
         if len(self.terms) != len(other.terms):
@@ -120,7 +120,7 @@ class Shadow:
         """Return whether recovery found the synced state plus a prefix of the rest, and adopt that as durable."""
         rest = list(self.since)
         while True:
-            if all(map(ShardShadow.same, self.durable, found)):
+            if all(map(ShardShadow.same, self.durable, found, strict=False)):
                 self.since.clear()
                 return True
             if not rest:
@@ -133,7 +133,7 @@ class WatchedLog(NodeLog):
     """The real log, which also reports appends to the shadow. Set `shadow` and `node` after `open`."""
 
     shadow: Shadow | None = None
-    node: "Node"
+    node: Node
     _stating: tuple[int, Position] = (0, NOWHERE)
 
     def append_entry(self, shard: int, index: int, term: int, payload: Sequence[bytes | memoryview]) -> None:
@@ -193,7 +193,7 @@ def observed(log: NodeLog, shards: int) -> list[ShardShadow]:
     return found
 
 
-def _promising(node: "Node", shard: int) -> tuple[int, str, int, int]:
+def _promising(node: Node, shard: int) -> tuple[int, str, int, int]:
     """Return the identity that votes and terms bind: a node's replica on one disk under one storage ID."""
     return shard, node.name, node.disk_life, node.shadow.durable[shard].storage_id
 
@@ -201,7 +201,7 @@ def _promising(node: "Node", shard: int) -> tuple[int, str, int, int]:
 class Watch:
     """The invariants of one world."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._leaders: dict[tuple[int, int], str] = {}
         self._votes: dict[tuple[int, str, int, int, int], str] = {}
@@ -215,7 +215,7 @@ class Watch:
         self.removals = 0
 
     def appended(
-        self, log: NodeLog, node: "Node", shard: int, index: int, term: int, payload: Sequence[bytes | memoryview]
+        self, log: NodeLog, node: Node, shard: int, index: int, term: int, payload: Sequence[bytes | memoryview]
     ) -> None:
         """Check log matching for one appended entry."""
         checksum = 0
@@ -228,7 +228,7 @@ class Watch:
         if first != entry:
             raise Violation(f"log matching: {node.name} has another entry {index} of term {term} in shard {shard}")
 
-    def sent(self, node: "Node", shard: int, member: str, peer: str, message: Message) -> None:
+    def sent(self, node: Node, shard: int, member: str, peer: str, message: Message) -> None:
         """Check and record a Raft message that a member sends."""
         kind = type(message)
         if kind is AppendEntries:
@@ -246,24 +246,24 @@ class Watch:
         if kind is AppendReply:
             self._announced(node, shard, message)  # type: ignore[arg-type]
 
-    def _leads(self, node: "Node", shard: int, term: int) -> None:
+    def _leads(self, node: Node, shard: int, term: int) -> None:
         if self._leaders.setdefault((shard, term), node.name) != node.name:
             raise Violation(
                 f"election safety: {node.name} and {self._leaders[shard, term]} lead term {term} of {shard}"
             )
 
-    def _voted(self, node: "Node", shard: int, term: int, candidate: str) -> None:
+    def _voted(self, node: Node, shard: int, term: int, candidate: str) -> None:
         first = self._votes.setdefault((*_promising(node, shard), term), candidate)
         if first != candidate:
             raise Violation(f"{node.name} voted for {first} and {candidate} in term {term} of shard {shard}")
 
-    def _announced(self, node: "Node", shard: int, message: AppendReply) -> None:
+    def _announced(self, node: Node, shard: int, message: AppendReply) -> None:
         durable = node.shadow.durable[shard].terms
         index = message.synced_index
         if index and (index > len(durable) or node.log.term_at(shard, index) not in (durable[index - 1], None)):
             raise Violation(f"durability: {node.name} says {index} of shard {shard} is synced, that is {len(durable)}")
 
-    def led(self, node: "Node", shard: int) -> None:
+    def led(self, node: Node, shard: int) -> None:
         """Check leader completeness when a node becomes leader."""
         term = node.members[shard].term
         self._leads(node, shard, term)
@@ -273,7 +273,7 @@ class Watch:
             if is_owed and node.log.term_at(shard, index) != entry_term:
                 raise Violation(f"leader completeness: {node.name} leads term {term} of {shard} without entry {index}")
 
-    def applies(self, node: "Node", shard: int, index: int, term: int) -> None:
+    def applies(self, node: Node, shard: int, index: int, term: int) -> None:
         """Check durability before an entry is applied."""
         own = node.shadow.durable[shard].terms
         if len(own) < index or own[index - 1] != term:
@@ -291,14 +291,14 @@ class Watch:
             count += len(terms) >= index and terms[index - 1] in (term, 0)
         return 2 * count > len(found.voters)
 
-    def applied_one(self, node: "Node", shard: int, index: int, entry: tuple[int, int, int]) -> None:
+    def applied_one(self, node: Node, shard: int, index: int, entry: tuple[int, int, int]) -> None:
         """Check state machine safety. `entry` is the term and the checksums of the payload and the results."""
         self.applied_count += 1
         first, _ = self._applied[shard].setdefault(index, (entry, node.members[shard].term))
         if first != entry:
             raise Violation(f"state machine safety: {node.name} applies {entry} at {index}, not {first}")
 
-    def given_up(self, node: "Node", shard: int) -> None:
+    def given_up(self, node: Node, shard: int) -> None:
         """Check that a node discards a replica only when it is no longer a member of the shard."""
         member = node.members[shard].member
         if member in self._world.roster.newest(shard).names:
@@ -306,7 +306,7 @@ class Watch:
         self._world.note("given up", node.name, shard)
         self.removals += 1
 
-    def started(self, node: "Node") -> None:
+    def started(self, node: Node) -> None:
         """Check the state that a node recovered from its disk."""
         found = observed(node.log, self._world.shape.shards)
         for shard, state in enumerate(found):

@@ -20,7 +20,7 @@ from tallymq.proto.broker_logic.encoding import to_message
 class Frame:
     """A produce request on its way to the broker. A hook may change `request` before it delivers the frame."""
 
-    def __init__(self, stream: "_ProduceStream", raw: bytes) -> None:
+    def __init__(self, stream: _ProduceStream, raw: bytes) -> None:
         self._stream = stream
         self.request = frames_pb2.ProduceRequest.FromString(raw)
 

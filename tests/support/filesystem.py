@@ -35,7 +35,7 @@ class LoopFileSystem:
         run(*MAKE[kind], str(self._image))
         self.mount()
 
-    def __enter__(self) -> "LoopFileSystem":
+    def __enter__(self) -> LoopFileSystem:
         return self
 
     def __exit__(self, *_: object) -> None:

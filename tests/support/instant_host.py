@@ -31,7 +31,7 @@ class InstantClock:
     unrecorded = last_step = None
     error_ms = idle_ms = 0
 
-    def __init__(self, shard: "InstantShard") -> None:
+    def __init__(self, shard: InstantShard) -> None:
         self._shard = shard
 
     @property
@@ -53,7 +53,7 @@ class InstantClock:
 class InstantShard:
     """A shard that completes each proposal in the next event loop iteration."""
 
-    def __init__(self, number: int, node: str, host: "InstantHost") -> None:
+    def __init__(self, number: int, node: str, host: InstantHost) -> None:
         self.number = number
         self.leader = node
         self.term = 1
@@ -149,7 +149,7 @@ class InstantShard:
         asyncio.get_running_loop().call_soon(asked.set_result, None)
         return asked
 
-    def transfer(self, to_node: str = "") -> "asyncio.Future[ChangeRejection | None]":
+    def transfer(self, to_node: str = "") -> asyncio.Future[ChangeRejection | None]:
         done: asyncio.Future[ChangeRejection | None] = asyncio.get_running_loop().create_future()
         refusal = self.transfer_refusals.pop(0) if self.transfer_refusals else None
         if refusal is None:

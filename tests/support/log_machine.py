@@ -38,7 +38,7 @@ class ModelShard:
         self.voted_for = ""
         self.entries: list[tuple[int, bytes]] = []
 
-    def copy(self) -> "ModelShard":
+    def copy(self) -> ModelShard:
         other = ModelShard()
         other.term, other.voted_for, other.entries = self.term, self.voted_for, list(self.entries)
         return other

@@ -30,7 +30,7 @@ class Content:
         self.synced = bytearray(self.data)
         self.pending.clear()
 
-    def after_power_cut(self, random: Random) -> "Content":
+    def after_power_cut(self, random: Random) -> Content:
         """Return the contents that survive a power cut."""
         data = bytearray(self.synced)
         for offset, written in self.pending:
@@ -57,7 +57,7 @@ def _resize(data: bytearray, length: int) -> None:
 class MemoryFile:
     """A `DiskFile` of a `MemoryDisk`."""
 
-    def __init__(self, disk: "MemoryDisk", content: Content) -> None:
+    def __init__(self, disk: MemoryDisk, content: Content) -> None:
         self._disk = disk
         self._content = content
 
@@ -171,13 +171,13 @@ class MemoryDisk:
         operation(self.files)
         self._name_operations.append(operation)
 
-    def power_cut(self, random: Random) -> "MemoryDisk":
+    def power_cut(self, random: Random) -> MemoryDisk:
         """Return the disk after a power cut. A prefix of the unsynced directory operations survives."""
         names = dict(self._synced_names)
         for operation in self._name_operations[: random.randint(0, len(self._name_operations))]:
             operation(names)
         return MemoryDisk({name: content.after_power_cut(random) for name, content in names.items()}, self.capacity)
 
-    def killed(self) -> "MemoryDisk":
+    def killed(self) -> MemoryDisk:
         """Return the disk after a process crash, which all writes survive."""
         return MemoryDisk({name: Content(bytes(content.data)) for name, content in self.files.items()}, self.capacity)

@@ -118,7 +118,7 @@ class Node:
         try:
             with urllib.request.urlopen(url, timeout=5, context=context) as reply:
                 return bool(reply.status == 200)
-        except (urllib.error.URLError, OSError):
+        except urllib.error.URLError, OSError:
             return False
 
     def wait_ready(self, timeout_s: float = READY_S) -> None:
@@ -190,7 +190,7 @@ class Cluster:
         hosts: Sequence[str] = (),
         operator: str = "",
         dns_name: str = "",
-    ) -> "Cluster":
+    ) -> Cluster:
         """Create folders, certificates and configurations without starting the nodes.
 
         `hosts` gives each node's address. With `operator`, clients use mutual TLS and that name may administer the
@@ -217,7 +217,7 @@ class Cluster:
             (node.folder / "node.toml").write_text(text, encoding="utf-8")
         return cls(nodes)
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -27,11 +27,11 @@ class PowerCutStore(MemoryStore):
         self._flushed = tuple(self.pairs())
         self._batches.clear()
 
-    def power_cut(self, random: Random) -> "PowerCutStore":
+    def power_cut(self, random: Random) -> PowerCutStore:
         """Return the store after a power cut."""
         return self.at_batch(random.randint(0, len(self._batches)))
 
-    def at_batch(self, count: int) -> "PowerCutStore":
+    def at_batch(self, count: int) -> PowerCutStore:
         """Return the store with only the first `count` batches written since the last flush."""
         found = MemoryStore(self._flushed)
         for batch in self._batches[:count]:

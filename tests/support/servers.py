@@ -47,7 +47,7 @@ class Server(ABC):
             shutil.chown(self.folder, self._user)
         self._process: subprocess.Popen[bytes] | None = None
 
-    def __enter__(self) -> "Server":
+    def __enter__(self) -> Server:
         try:
             self.set_up()
             self.start()
@@ -185,7 +185,7 @@ class Postgres(Server):
         # A killed server leaves children that hold the old shared memory for a moment; the new one must not wait on it.
         return [self.program("postgres"), *places, "-c", "max_connections=200", "-c", "restart_after_crash=off"]
 
-    def connect(self) -> "psycopg.Connection[tuple[object, ...]]":
+    def connect(self) -> psycopg.Connection[tuple[object, ...]]:
         """Open an autocommit connection."""
         return psycopg.connect(self.url, autocommit=True)
 
@@ -232,7 +232,7 @@ class MariaDb(Server):
         options = ["--max-connections=200", "--skip-log-bin", SMALL_REDO_LOG, *self._options]
         return [self.program("mariadbd"), "--no-defaults", *places, *options]
 
-    def connect(self) -> "pymysql.Connection[pymysql.cursors.Cursor]":
+    def connect(self) -> pymysql.Connection[pymysql.cursors.Cursor]:
         """Open an autocommit connection."""
         return pymysql.connect(
             host="127.0.0.1", port=self.port, user="root", database="bank", autocommit=True, connect_timeout=5
@@ -245,7 +245,7 @@ class MariaDb(Server):
         try:
             with self.connect() as connection, connection.cursor() as cursor:
                 cursor.execute("SELECT 1")
-        except (pymysql.Error, OSError):
+        except pymysql.Error, OSError:
             return False
         return True
 

@@ -1,12 +1,9 @@
 """Check every row of a large table in one test. As parameters, the rows would cost far more than their checks."""
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
-
-Row = TypeVar("Row")
 
 
-def for_each(rows: Iterable[Row]) -> Callable[[Callable[[Row], None]], Callable[[], None]]:
+def for_each[Row](rows: Iterable[Row]) -> Callable[[Callable[[Row], None]], Callable[[], None]]:
     """Turn a check of one row into a test of all rows. A failure names its row."""
     table = list(rows)
 

@@ -42,7 +42,7 @@ class TcpProxy:
         self._stopping = threading.Event()
         self._threads = [threading.Thread(target=self._accept)]
 
-    def __enter__(self) -> "TcpProxy":
+    def __enter__(self) -> TcpProxy:
         self._threads[0].start()
         return self
 

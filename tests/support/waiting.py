@@ -8,9 +8,6 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
-
-Found = TypeVar("Found")
 
 PAUSE_S = 0.05
 DEADLINE_S = 60.0
@@ -20,7 +17,7 @@ SHORT_PAUSE_S = 0.005
 """The polling interval for cheap in-process conditions."""
 
 
-def wait_for(
+def wait_for[Found](
     what: str, look: Callable[[], Found | None], timeout_s: float = DEADLINE_S, pause_s: float = PAUSE_S
 ) -> Found:
     """Poll `look` and return its first truthy result. Raises TimeoutError naming `what`."""
@@ -58,7 +55,7 @@ def suspend(pid: int) -> None:
         try:
             # The state follows the thread name, which is in parentheses.
             states = [(each / "stat").read_text(encoding="utf-8").rpartition(") ")[2][0] for each in threads.iterdir()]
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return False  # A thread has just ended.
         return "R" not in states
 

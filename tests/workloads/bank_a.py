@@ -15,7 +15,7 @@ from tests.workloads.numbered import Numbered
 ACCOUNTS = 100
 
 
-def transfer(tally: Tally, bank: "psycopg.Connection[tuple[object, ...]]", number: int) -> None:
+def transfer(tally: Tally, bank: psycopg.Connection[tuple[object, ...]], number: int) -> None:
     """Debit 100 yuan and publish the transfer atomically."""
     with tally.transaction(bank) as tx:
         bank.execute("INSERT INTO transfer (number) VALUES (%s)", (number,))

@@ -11,7 +11,7 @@ import pymysql
 from tallymq import Message, Retry, Tally
 
 
-def connect(port: int) -> "pymysql.Connection[pymysql.cursors.Cursor]":
+def connect(port: int) -> pymysql.Connection[pymysql.cursors.Cursor]:
     """A connection to this bank's database."""
     return pymysql.connect(host="127.0.0.1", port=port, user="root", database="bank", connect_timeout=5)
 
@@ -23,7 +23,7 @@ def main() -> None:
     with Tally(url, inbox=lambda: connect(int(port))) as tally:
         # Allow enough attempts to outlast a database outage.
         @tally.consumer("transfers", group="bank-b", lease_s=10, retry=Retry(1000, "100ms..2s"))
-        def credit(message: Message, bank: "pymysql.Connection[pymysql.cursors.Cursor]") -> None:
+        def credit(message: Message, bank: pymysql.Connection[pymysql.cursors.Cursor]) -> None:
             transfer = message.json()
             with bank.cursor() as cursor:
                 cursor.execute(

@@ -35,7 +35,7 @@ class PlainSql:
 
     @classmethod
     @contextmanager
-    def transaction(cls, bank: Any) -> Iterator["PlainSql"]:
+    def transaction(cls, bank: Any) -> Iterator[PlainSql]:
         """Commit if the block ends normally."""
         execute(bank, "BEGIN")
         try:

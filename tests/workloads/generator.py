@@ -8,12 +8,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from random import Random
-from typing import TypeVar
 
 from tests.workloads.history import Decision, TopicCall
-
-Step = TypeVar("Step")
-Transaction = TypeVar("Transaction")
 
 RECENT_MAX = 20
 """A contradiction targets one of this many latest transactions, whose outcomes are still retained."""
@@ -90,7 +86,7 @@ class Steps:
         """Return what becomes of a transaction that was just prepared."""
         return self._draw(self._mix.fates)
 
-    def contradicted(self, transactions: Sequence[Transaction]) -> Transaction:
+    def contradicted[Transaction](self, transactions: Sequence[Transaction]) -> Transaction:
         """Pick one of the latest transactions. The sequence must not be empty."""
         return self._chance.choice(transactions[-RECENT_MAX:])
 
@@ -106,5 +102,5 @@ class Steps:
         """Return an admin call, and the queue count to use if it creates a topic."""
         return self._chance.choice(self._mix.topic_calls), self._chance.choice((1, 2))
 
-    def _draw(self, shares: Mapping[Step, float]) -> Step:
+    def _draw[Step](self, shares: Mapping[Step, float]) -> Step:
         return self._chance.choices(list(shares), list(shares.values()))[0]

@@ -49,7 +49,7 @@ class Business:
         self._tally = Tally(cluster.url, group="bank", checker=database, fallback="outbox", timeout_s=DEADLINE_S)
         self._threads = [threading.Thread(target=self._work, args=(number,)) for number in range(WORKERS)]
 
-    def __enter__(self) -> "Business":
+    def __enter__(self) -> Business:
         self._tally.start()
         for thread in self._threads:
             thread.start()
@@ -80,7 +80,7 @@ class Business:
                     next_s = max(next_s + WORKERS / RATE, time.monotonic() - 1)
                     self._ended.wait(max(0.0, next_s - time.monotonic()))
 
-    def _transact(self, bank: "psycopg.Connection[Any]", number: int, turn: int) -> None:
+    def _transact(self, bank: psycopg.Connection[Any], number: int, turn: int) -> None:
         account = f"account-{0 if self._conflicting else number}-{turn % KEYS_EACH}"
         try:
             with self._tally.transaction(bank) as tx:
@@ -137,7 +137,7 @@ class Arrived:
                 lines.append(f"the {count} payments of {account} are not there once and in order")
         return lines
 
-    def __enter__(self) -> "Arrived":
+    def __enter__(self) -> Arrived:
         self._tally.start()
         return self
 

@@ -36,7 +36,7 @@ class Publishing:
     _stopped: asyncio.Event = field(default_factory=asyncio.Event)
     _leaders: list[str] = field(default_factory=list)
     _tasks: list[asyncio.Task[None]] = field(default_factory=list)
-    _stubs: dict[str, "messaging_pb2_grpc.MessagingAsyncStub"] = field(default_factory=dict)
+    _stubs: dict[str, messaging_pb2_grpc.MessagingAsyncStub] = field(default_factory=dict)
     _channels: list[grpc.aio.Channel] = field(default_factory=list)
 
     async def start(self) -> None:
@@ -68,7 +68,7 @@ class Publishing:
         for channel in self._channels:
             await channel.close()
 
-    def _stub(self, address: str) -> "messaging_pb2_grpc.MessagingAsyncStub":
+    def _stub(self, address: str) -> messaging_pb2_grpc.MessagingAsyncStub:
         """Return the stub for an address, creating it on first use."""
         if address not in self._stubs:
             channel = grpc.aio.insecure_channel(address, options=[("grpc.max_reconnect_backoff_ms", 500)])

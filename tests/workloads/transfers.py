@@ -137,7 +137,7 @@ class Bank:
                 cursor.execute("SELECT count(*) FROM receipt")
                 row = cursor.fetchone()
             return int(row[0]) if row else -1
-        except (pymysql.Error, OSError):
+        except pymysql.Error, OSError:
             return -1
 
     def in_flight(self) -> int:

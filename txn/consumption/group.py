@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -26,8 +26,6 @@ NO_GROUP = GroupState(number=0, attempts_max=0, lease_ms=0, backoff_ms_min=0, ba
 """Stands for a group that does not exist. With a `deletion`, it is the tombstone of a deleted group."""
 _DOUBLINGS_MAX = 40
 """Keeps the backoff a small integer at any attempt. One millisecond that is doubled so often is over 30 years."""
-
-Settings = TypeVar("Settings", GroupState, GroupInfo)
 
 
 class GroupOnQueue(NamedTuple):
@@ -127,7 +125,7 @@ def put_topic_policy(draft: Draft, command: PutTopicPolicy) -> Done | Rejection:
     return Done()
 
 
-def on_topic(group: Settings, topic: str) -> Settings:
+def on_topic[Settings: (GroupState, GroupInfo)](group: Settings, topic: str) -> Settings:
     """Return the group with the settings that are in effect on a topic."""
     for policy in group.policies:
         if policy.topic == topic:

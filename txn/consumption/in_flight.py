@@ -8,15 +8,12 @@ The ack watermark, the group's lowest unfinished offset, is the first offset of 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TypeVar
 
 from msgspec.structs import replace
 
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import MARK, WAITS_FOR_KEY, CursorState, DeadState, InFlightRange, QueueEntry
-
-Spanning = TypeVar("Spanning", InFlightRange, DeadState)
 
 SPAN_MAX = 16_384
 """The widest span of offsets in one in-flight range, or in the dead letters from one batch."""
@@ -74,7 +71,9 @@ def overlapping(draft: Draft, cursor_id: bytes, start: int, end: int) -> Iterato
     return spanning(draft, keys.in_flight_key(cursor_id, start), end, InFlightRange)
 
 
-def spanning(draft: Draft, start_key: bytes, end: int, kind: type[Spanning]) -> Iterator[tuple[int, Spanning]]:
+def spanning[Spanning: (InFlightRange, DeadState)](
+    draft: Draft, start_key: bytes, end: int, kind: type[Spanning]
+) -> Iterator[tuple[int, Spanning]]:
     """Yield (last offset, state) for each value that spans any offset from the offset in `start_key` up to `end`.
 
     The values must be keyed by their last offset and must not overlap. They come in ascending order.
@@ -123,7 +122,9 @@ def unfinished_bits(draft: Draft, cursor_id: bytes, cursor: CursorState, start: 
     return unleased | spanned_bits(overlapping(draft, cursor_id, start, end), start, end)
 
 
-def spanned_bits(found: Iterator[tuple[int, Spanning]], start: int, end: int) -> int:
+def spanned_bits[Spanning: (InFlightRange, DeadState)](
+    found: Iterator[tuple[int, Spanning]], start: int, end: int
+) -> int:
     """Return the outstanding offsets of values from `spanning` within [start, end), as bits counted from `start`."""
     union = 0
     for _, each in found:

@@ -5,15 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TypeVar
 
 from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import Draft, decode, reading
 from tallymq.txn.model.state import HalfState, Mark
 from tallymq.txn.model.types import Effect, Struct, View
-
-S = TypeVar("S", bound=Struct)
 
 PAGE = 1_024
 """Keys per read, and per step of a removal."""
@@ -33,11 +30,11 @@ class StoppedShard:
     last_ms: int
     epoch: int
 
-    def get(self, key: bytes, kind: type[S]) -> S | None:
+    def get[S: Struct](self, key: bytes, kind: type[S]) -> S | None:
         """Return the value of `key`, or None."""
         return reading(self.view).get(key, kind)
 
-    def scan(self, prefix: bytes, kind: type[S]) -> Iterator[tuple[bytes, S]]:
+    def scan[S: Struct](self, prefix: bytes, kind: type[S]) -> Iterator[tuple[bytes, S]]:
         """Yield all pairs under a prefix. A value may predate edits that were made during the scan."""
         start = prefix
         while page := self.view.range(start, keys.end_of(prefix), PAGE):

@@ -140,7 +140,7 @@ def _is_same(stored: FrameState, frame: Publish | Prepare) -> bool:
         and stored.producer_group == frame.producer_group
         and stored.principal == frame.principal
         and len(stored.batches) == len(frame.batches)
-        and all(map(_is_same_batch, stored.batches, frame.batches))
+        and all(map(_is_same_batch, stored.batches, frame.batches, strict=False))
         and stored.cross_shard_crc32 == cross_shard_crc32(frame)
     )
 

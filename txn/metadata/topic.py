@@ -8,8 +8,6 @@ transaction in doubt.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from tallymq.txn.model import keys
@@ -19,8 +17,6 @@ from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection, TopicCreated
 from tallymq.txn.model.state import TopicState
 from tallymq.txn.model.types import CREATION_TIMES_VERSION, TopicOptions
-
-Topic = TypeVar("Topic", TopicState, TopicInfo)
 
 _SETTINGS = ("queue_shards", "retention_ms", "retention_bytes")
 _OPTIONS = tuple(name for name in TopicOptions.__struct_fields__ if name != "priority")
@@ -73,7 +69,7 @@ def update(draft: Draft, command: UpdateTopic) -> Done | Rejection:
     return Done()
 
 
-def updated(topic: Topic, command: UpdateTopic) -> Topic:
+def updated[Topic: (TopicState, TopicInfo)](topic: Topic, command: UpdateTopic) -> Topic:
     """Return a topic with the changes of a command."""
     own = {name: getattr(command, name) for name in _SETTINGS if name in command.changed}
     options = {name: getattr(command.options, name) for name in _OPTIONS if name in command.changed}

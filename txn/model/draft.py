@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -26,8 +26,6 @@ from tallymq.txn.model.types import (
     View,
 )
 
-S = TypeVar("S", bound=Struct)
-
 _encoder = msgspec.msgpack.Encoder()
 
 
@@ -46,7 +44,7 @@ _INSERTED_MAX = 64
 _SCANNED_AT_ONCE = 64
 
 
-def decode(stored: bytes, kind: type[S]) -> S:
+def decode[S: Struct](stored: bytes, kind: type[S]) -> S:
     """Decode a stored value. Raise if it is not a `kind`, which means that the store is damaged or not TallyMQ's."""
     value: S = _decoders[kind].decode(stored)
     return value
@@ -100,7 +98,7 @@ class Draft:
         self._cross_shard_ms = 0
         self._timer_ms = 0
 
-    def get(self, key: bytes, kind: type[S]) -> S | None:
+    def get[S: Struct](self, key: bytes, kind: type[S]) -> S | None:
         """Return the value of `key`, or None."""
         value: S | None = self._values.get(key, _UNREAD)
         if value is _UNREAD:
@@ -155,7 +153,7 @@ class Draft:
             for key in come:
                 insort(present, key)
 
-    def range(self, start: bytes, end: bytes, limit: int, kind: type[S]) -> list[tuple[bytes, S]]:
+    def range[S: Struct](self, start: bytes, end: bytes, limit: int, kind: type[S]) -> list[tuple[bytes, S]]:
         """Return at most `limit` pairs with start <= key < end, in ascending key order.
 
         The cost is proportional to the result, however much of the range this entry has written or deleted.
@@ -174,7 +172,7 @@ class Draft:
         found = sorted([*ours, *theirs])[:limit]
         return [(key, decode(theirs[key], kind) if key in theirs else values[key]) for key in found]
 
-    def scan(self, start: bytes, end: bytes, kind: type[S]) -> Iterator[tuple[bytes, S]]:
+    def scan[S: Struct](self, start: bytes, end: bytes, kind: type[S]) -> Iterator[tuple[bytes, S]]:
         """Yield all pairs with start <= key < end, in ascending key order. They are read a chunk at a time."""
         while True:
             pairs = self.range(start, end, _SCANNED_AT_ONCE, kind)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from tallymq.txn.consumption import key_lock, skipping
 from tallymq.txn.consumption.group import on_topic, present
@@ -119,8 +119,6 @@ _STATED_COSTS: dict[type[Any], Callable[[Any], int]] = {
 }
 """Commands whose cost follows from their own fields."""
 
-Part = TypeVar("Part", Decision, Resolution, LeasedRange)
-
 
 def estimate_cost(view: View, command: Command, applied_index: int) -> int:
     """Estimate how many messages a command handles individually. `view` is the state at `applied_index`.
@@ -154,7 +152,9 @@ def ranges_in_chunks(view: View, command: LeaseCommand) -> Iterator[tuple[Leased
     return _chunks(command.ranges, _weigh_ranges(view, command))
 
 
-def _chunks(parts: Iterable[Part], weigh: Callable[[Part], int]) -> Iterator[tuple[Part, ...]]:
+def _chunks[Part: (Decision, Resolution, LeasedRange)](
+    parts: Iterable[Part], weigh: Callable[[Part], int]
+) -> Iterator[tuple[Part, ...]]:
     """Yield the chunks lazily, because estimating their cost also takes time."""
     chunk: list[Part] = []
     total = 0

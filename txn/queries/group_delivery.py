@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tallymq.txn.consumption import growth, unhandled
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter, is_paused
-from tallymq.txn.consumption.in_flight import Spanning, has_in_flight, overlapping, spanning
+from tallymq.txn.consumption.in_flight import has_in_flight, overlapping, spanning
 from tallymq.txn.consumption.offsets import attempts_before
 from tallymq.txn.consumption.replay_epoch import delivery_epoch
 from tallymq.txn.consumption.retry import REFUND_DUE_MS
@@ -145,7 +145,7 @@ class Position:
     def _is_in(self, ranges: unhandled.Ranges) -> bool:
         return any(first <= self._offset < end for first, end in ranges)
 
-    def _holding(self, found: Iterator[tuple[int, Spanning]]) -> Spanning | None:
+    def _holding[Spanning: (InFlightRange, DeadState)](self, found: Iterator[tuple[int, Spanning]]) -> Spanning | None:
         offset = self._offset
         return next((one for _, one in found if bits.unpack(one.outstanding) >> (offset - one.first_offset) & 1), None)
 

@@ -164,7 +164,7 @@ def _with_parameters(texts: list[str], parameters: Any) -> list[str]:
             return mark[0]
         try:
             value = parameters[mark["key"] or (int(mark["number"]) - 1 if mark["number"] else next(positions))]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             return mark[0]
         if isinstance(value, bool):
             return str(value)

@@ -261,7 +261,7 @@ def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> G
     return page.next
 
 
-def delete_idle(dialect: str, group: str, topic: str, page: Page, before_ms: int) -> Generator[Statement, Rows, None]:
+def delete_idle(dialect: str, group: str, topic: str, page: Page, before_ms: int) -> Generator[Statement, Rows]:
     """Delete a page's idle rows. The watermarks are raised first, so that a handler that waits for a row sees them."""
     place = (group, topic)
     delete = "DELETE FROM tallymq_turn"
@@ -280,14 +280,12 @@ def delete_idle(dialect: str, group: str, topic: str, page: Page, before_ms: int
             yield Locking(f"{delete} WHERE {where}", [*place, before_ms, *names])
 
 
-def _raise_watermarks(
-    dialect: str, place: Sequence[str], watermarks: dict[int, int]
-) -> Generator[Statement, Rows, None]:
+def _raise_watermarks(dialect: str, place: Sequence[str], watermarks: dict[int, int]) -> Generator[Statement, Rows]:
     rows = [(_watermark(queue), queue, token) for queue, token in sorted(watermarks.items())]
     for start in range(0, len(rows), IDS_MAX // _PARAMETERS):
         yield _upsert(dialect, place, rows[start : start + IDS_MAX // _PARAMETERS])
 
 
-def probe_key_locks() -> Generator[Statement, Rows, None]:
+def probe_key_locks() -> Generator[Statement, Rows]:
     """Query the table, so that the driver raises if it is missing."""
     yield Statement("SELECT token FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn = ?", ["", "", ""])

@@ -182,7 +182,7 @@ class Comparison:
             if queue == len(self._topic.queue_shards):
                 await self._read_topic()
 
-    async def _pages(self, queue: int) -> AsyncGenerator[pb.ScanGroupReply, None]:
+    async def _pages(self, queue: int) -> AsyncGenerator[pb.ScanGroupReply]:
         """Yield the pages up to where the group was at first, and on past all redriven messages. It reads one ahead."""
         page = await self._scan(queue, self._offsets.get(queue, 0))
         stop = page.stop_offset

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from tallymq._base.threads import DaemonThreads
 from tallymq._inbox.sql.pruning import Row
@@ -13,8 +13,6 @@ from tallymq.admin._reconcile.tasks import Task
 from tallymq.exceptions import Unavailable
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import inbox_id
-
-Result = TypeVar("Result")
 
 PAGE = 1_000
 _TABLES = """
@@ -162,7 +160,7 @@ class Ledger:
         if rows:
             await self._run(lambda: self._connection.executemany(sql, rows))
 
-    async def _run(self, work: Callable[[], Result]) -> Result:
+    async def _run[Result](self, work: Callable[[], Result]) -> Result:
         try:
             return await asyncio.get_running_loop().run_in_executor(self._thread, work)
         except sqlite3.OperationalError as error:

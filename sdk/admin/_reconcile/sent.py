@@ -40,7 +40,7 @@ async def sent_keys(source: Source, sql: str) -> AsyncIterator[Keys]:
         thread.shutdown(wait=False)
 
 
-def _pages(source: Source, sql: str) -> Generator[Keys, None, None]:
+def _pages(source: Source, sql: str) -> Generator[Keys]:
     with explained("The sender's database"):
         connection = source.open_own()
     if inspect.isawaitable(connection) or adapter_of(connection).is_async:

@@ -66,7 +66,7 @@ def _tasks_in(page: pb.BrowseReply) -> list[Task]:
         for number, record in enumerate(delivery.records.records):
             try:
                 headers = msgspec.json.decode(plain_body(record), type=_Payload).headers
-            except (msgspec.DecodeError, DecodeError, UnicodeError, RecursionError):
+            except msgspec.DecodeError, DecodeError, UnicodeError, RecursionError:
                 continue
             # A task may pass its headers on to another.
             is_marked = headers.marked is not None and headers.task in (None, headers.marked)

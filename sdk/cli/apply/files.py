@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import click
 
@@ -26,8 +26,8 @@ from tallymq.proto.access_keys import KEY_ID
 from tallymq.proto.config_text import plain_key, read_toml
 from tallymq.proto.parsing import ParseError
 
-Settings: TypeAlias = dict[str, Any]
-Options: TypeAlias = Mapping[str, click.Option]
+type Settings = dict[str, Any]
+type Options = Mapping[str, click.Option]
 
 KEYS_MAX = 2
 _QUOTES_HINT = 'A name with a dot or a slash needs quotes, as in [topics."orders.eu"].'

@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import Context
-from typing import Generic, TypeVar
 
 from tallymq.service.core.errors import Error, Refused
 
@@ -17,7 +16,6 @@ RECHECK_S = 2.0
 Authorize = Callable[[], object]
 """Raises Refused once the call is no longer allowed."""
 End = Callable[[Refused], None]
-Caller = TypeVar("Caller")
 
 
 async def until_denied(check: Callable[[], Awaitable[object]], is_due: Callable[[], bool] = lambda: True) -> Refused:
@@ -32,7 +30,7 @@ async def until_denied(check: Callable[[], Awaitable[object]], is_due: Callable[
                 return refused
 
 
-class SharedRechecks(Generic[Caller]):
+class SharedRechecks[Caller]:
     """Runs `until_denied` once for all streams of a caller, so that an idle stream has no timer and makes no calls."""
 
     def __init__(self, check: Callable[[Caller], Awaitable[object]]) -> None:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -34,9 +34,6 @@ OnLost = Callable[[Refused], None]
 
 class _Endable(Protocol):
     def end(self, refused: Refused) -> None: ...
-
-
-_Subscription = TypeVar("_Subscription", bound=_Endable)
 
 
 @dataclass(eq=False)
@@ -82,12 +79,12 @@ class FilterHolds:
             self._releasing.remove((group, topic))
 
     @asynccontextmanager
-    async def subscribe(
+    async def subscribe[Subscription: _Endable](
         self,
         principal: Principal,
         options: ConsumerOptions,
-        subscribe: Callable[[ConsumerOptions], AbstractAsyncContextManager[_Subscription]],
-    ) -> AsyncIterator[_Subscription]:
+        subscribe: Callable[[ConsumerOptions], AbstractAsyncContextManager[Subscription]],
+    ) -> AsyncIterator[Subscription]:
         """Hold the consumer's filter during a subscription, and end the subscription if the hold is lost.
 
         Raises Refused.

@@ -71,7 +71,7 @@ class HandlerWatches:
                 with deadline(None):
                     async with asyncio.timeout(2 * WAIT_MS / 1_000):
                         conflict = await self._call(*key, wait_ms)
-            except (Refused, TimeoutError):
+            except Refused, TimeoutError:
                 # The leader may be unreachable. The consumers continue without the report.
                 await asyncio.sleep(RETRY_S)
             else:

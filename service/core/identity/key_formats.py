@@ -73,7 +73,7 @@ def _from_pem(text: str) -> Iterator[IssuerKey]:
         pem = f"-----BEGIN {label}-----\n{body}\n{end}\n".encode(errors="replace")
         try:
             key = x509.load_pem_x509_certificate(pem).public_key() if "CERT" in label else load_pem_public_key(pem)
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             raise KeysUnusable(f"PEM block {number} is not a complete public key or certificate") from None
         yield IssuerKey("", key, _algorithms(key))
 
@@ -83,7 +83,7 @@ def _from_json(text: str) -> Iterator[IssuerKey]:
         document = json.loads(text)
     except json.JSONDecodeError as error:
         raise KeysUnusable(f"it is neither PEM nor JSON (line {error.lineno}: {error.msg})") from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise KeysUnusable("a value is too long or too deeply nested") from None
     if isinstance(document, dict) and "jwks_uri" in document:
         raise KeysUnusable("it is a discovery document; use the URL in its jwks_uri")
@@ -95,7 +95,7 @@ def _from_json(text: str) -> Iterator[IssuerKey]:
             raise KeysUnusable(_PRIVATE)
         try:
             key = jwt.PyJWK(entry, _READ_AS[entry["kty"]]).key
-        except (jwt.PyJWTError, ValueError, TypeError, LookupError):
+        except jwt.PyJWTError, ValueError, TypeError, LookupError:
             # RFC 7517 says to ignore keys that are not understood.
             key = None
         algorithms = tuple(each for each in _algorithms(key) if entry.get("alg", each) == each)

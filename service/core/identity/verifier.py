@@ -157,7 +157,7 @@ class Verifier:
         try:
             async with asyncio.timeout(LEADER_REPLY_S_MAX):
                 await self._cluster.catch_up(metadata)
-        except (Refused, TimeoutError):
+        except Refused, TimeoutError:
             return False
         return True
 

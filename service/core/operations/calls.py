@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from tallymq.service.core.operations.model import Arguments, Operation, Table
 from tallymq.service.core.operations.table import OPERATIONS
-
-_Parameters = ParamSpec("_Parameters")
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True)
@@ -24,19 +21,19 @@ class Calls:
     run: Callable[[Operation, Sequence[object], Arguments], Coroutine[Any, Any, Any]]
     table: Table = OPERATIONS
 
-    def __call__(
+    def __call__[**Parameters, Result](
         self,
-        handler: Callable[Concatenate[Any, _Parameters], Awaitable[_Result]],
+        handler: Callable[Concatenate[Any, Parameters], Awaitable[Result]],
         /,
-        *positional: _Parameters.args,
-        **named: _Parameters.kwargs,
-    ) -> Coroutine[Any, Any, _Result]:
+        *positional: Parameters.args,
+        **named: Parameters.kwargs,
+    ) -> Coroutine[Any, Any, Result]:
         """Run the operation that has this handler."""
         return self.run(self.table.by_handler[handler], positional, named)
 
-    def bind(
-        self, handler: Callable[Concatenate[Any, _Parameters], Awaitable[_Result]]
-    ) -> Callable[_Parameters, Coroutine[Any, Any, _Result]]:
+    def bind[**Parameters, Result](
+        self, handler: Callable[Concatenate[Any, Parameters], Awaitable[Result]]
+    ) -> Callable[Parameters, Coroutine[Any, Any, Result]]:
         """Return one operation as a function."""
         operation = self.table.by_handler[handler]
         return lambda *positional, **named: self.run(operation, positional, named)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from msgspec import Struct
 
@@ -13,10 +12,8 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.txn.model.outcomes import Result
 
-_Outcome = TypeVar("_Outcome")
 
-
-class Pending(Struct, Generic[_Outcome], frozen=True):
+class Pending[Outcome](Struct, frozen=True):
     """A proposal whose outcome is not known yet.
 
     Await `wait`, or use `when_done` and `result` to avoid a task per frame.
@@ -25,9 +22,9 @@ class Pending(Struct, Generic[_Outcome], frozen=True):
     _cluster: Cluster
     _shard: Shard
     _future: asyncio.Future[Result]
-    _finish: Callable[[Result], _Outcome]
+    _finish: Callable[[Result], Outcome]
 
-    async def wait(self) -> _Outcome:
+    async def wait(self) -> Outcome:
         """Return the outcome. Raises Refused."""
         try:
             result = await outcome_of(self._future)
@@ -44,7 +41,7 @@ class Pending(Struct, Generic[_Outcome], frozen=True):
             # Decisions that span several entries are driven by a task.
             self._future.add_done_callback(callback)
 
-    def result(self) -> _Outcome:
+    def result(self) -> Outcome:
         """Return the outcome of a finished proposal. Raises Refused."""
         try:
             result = self._future.result()

@@ -30,7 +30,7 @@ async def catch_up_with_leader(cluster: Cluster, shard: Shard) -> bool:
     try:
         async with asyncio.timeout(LEADER_REPLY_S_MAX):
             leader_index = await cluster.ask_leader(applied_index, shard)
-    except (Refused, TimeoutError):
+    except Refused, TimeoutError:
         held_index = shard.last_index
         # Entries that are truncated meanwhile will never be applied.
         await poll_until(lambda: shard.applied_index >= min(held_index, shard.last_index), APPLY_S_MAX)

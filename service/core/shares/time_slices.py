@@ -5,17 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable
-from typing import TypeVar
 
 ITERATION_BYTES_MAX = 4 << 20
 """Frame bytes per iteration: the size of the largest frame. The worst case takes about 0.1 s."""
 SLICE_S = 0.002
 """Length of a time slice for long scans."""
 
-Answer = TypeVar("Answer")
 
-
-async def answer_of(asked: Answer | Awaitable[Answer]) -> Answer:
+async def answer_of[Answer](asked: Answer | Awaitable[Answer]) -> Answer:
     """Return `asked`, awaiting it first if it is awaitable."""
     return await asked if isinstance(asked, Awaitable) else asked
 

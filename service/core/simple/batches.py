@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from tallymq.proto.broker_logic.validation import check_items
 from tallymq.service.core.errors import Error, Refused, from_exception
@@ -15,15 +14,14 @@ TRANSACTIONS_MAX = 128
 STRAGGLER_WAIT_S = 0.25
 """How long the first success waits for the rest. It counts from then, so that a slow cluster still makes progress."""
 
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
-
-async def run_batch(run: Callable[[_Item], Awaitable[_Result]], items: Sequence[_Item]) -> list[_Result | Refused]:
+async def run_batch[Item, Result](
+    run: Callable[[Item], Awaitable[Result]], items: Sequence[Item]
+) -> list[Result | Refused]:
     """Run all items concurrently, and return their results and errors in order. `run` must be safe to repeat."""
     check_items(len(items), 1, TRANSACTIONS_MAX, "transactions")
     too_slow = Refused(Error.OUTCOME_UNKNOWN, "its shard was slower than the others of the batch")
-    results: list[_Result | Refused] = [too_slow] * len(items)
+    results: list[Result | Refused] = [too_slow] * len(items)
     timeout = asyncio.timeout(None)
 
     async def run_one(number: int) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from tallymq.service.core.forwarding.router import RETRYING_S_DEFAULT
 from tallymq.service.core.lifecycle import deadline, time_left_s
@@ -17,32 +16,28 @@ BATCH_CALLS_MAX = 128
 LINGER_S = 0.25
 """The longest that a batch waits for the calls in flight, which may be waiting for an election."""
 
-_Key = TypeVar("_Key", bound=Hashable)
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
-
 
 @dataclass
-class _Batch(Generic[_Item, _Result]):
+class _Batch[Item, Result]:
     timer: asyncio.Handle
-    calls: dict[asyncio.Future[tuple[_Result, int]], tuple[_Item, float]] = field(default_factory=dict)
+    calls: dict[asyncio.Future[tuple[Result, int]], tuple[Item, float]] = field(default_factory=dict)
     """Each caller's item and deadline in loop time, by the future of its result."""
     task: asyncio.Task[None] | None = None
 
 
-class Coalescer(Generic[_Key, _Item, _Result]):
+class Coalescer[Key: Hashable, Item, Result]:
     """Passes the items of concurrent calls with the same key to one call of `run`.
 
     With `per_iteration`, a batch has the calls of one iteration of the event loop, and waits for no other batch.
     """
 
-    def __init__(self, run: Callable[[_Key, list[_Item]], Awaitable[_Result]], *, per_iteration: bool = False) -> None:
+    def __init__(self, run: Callable[[Key, list[Item]], Awaitable[Result]], *, per_iteration: bool = False) -> None:
         self._run = run
         self._per_iteration = per_iteration
-        self._in_flight: dict[_Key, int] = {}
-        self._waiting: dict[_Key, _Batch[_Item, _Result]] = {}
+        self._in_flight: dict[Key, int] = {}
+        self._waiting: dict[Key, _Batch[Item, Result]] = {}
 
-    async def submit(self, key: _Key, item: _Item) -> tuple[_Result, int]:
+    async def submit(self, key: Key, item: Item) -> tuple[Result, int]:
         """Return the result of the batch with this item, and the item's position in it. Raises what `run` raises."""
         if key not in self._in_flight and not self._per_iteration:
             self._in_flight[key] = 1
@@ -65,7 +60,7 @@ class Coalescer(Generic[_Key, _Item, _Result]):
         if len(batch.calls) == BATCH_CALLS_MAX:
             self._start(key)
         try:
-            outcome: tuple[_Result, int] = await result
+            outcome: tuple[Result, int] = await result
         except asyncio.CancelledError:
             del batch.calls[result]
             if batch.task is not None and not batch.calls:
@@ -73,7 +68,7 @@ class Coalescer(Generic[_Key, _Item, _Result]):
             raise
         return outcome
 
-    def _start(self, key: _Key) -> None:
+    def _start(self, key: Key) -> None:
         batch = self._waiting.pop(key)
         batch.timer.cancel()
         if batch.calls:
@@ -81,14 +76,14 @@ class Coalescer(Generic[_Key, _Item, _Result]):
             batch.task = asyncio.create_task(self._serve(key, batch))
             batch.task.add_done_callback(lambda _: self._ended(key))
 
-    def _ended(self, key: _Key) -> None:
+    def _ended(self, key: Key) -> None:
         if key in self._waiting:
             self._start(key)
         self._in_flight[key] -= 1
         if not self._in_flight[key]:
             del self._in_flight[key]
 
-    async def _serve(self, key: _Key, batch: _Batch[_Item, _Result]) -> None:
+    async def _serve(self, key: Key, batch: _Batch[Item, Result]) -> None:
         """Run a batch until the latest deadline of its callers."""
         calls = dict(batch.calls)
         left_s = max([until for _, until in calls.values()], default=0.0) - asyncio.get_running_loop().time()

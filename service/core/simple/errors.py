@@ -5,13 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
 
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.validation import FEWER_MESSAGES
 from tallymq.service.core.simple.model import MESSAGES_MAX
-
-_Result = TypeVar("_Result")
 
 HINTS = {
     Error.NOT_LEADER: "The shard has no reachable leader. Retry; if this lasts, check `tallymq cluster health`.",
@@ -64,7 +61,7 @@ def not_definite(error: Refused, done: str) -> Refused:
     return error.amended(f"{error.detail}; {done}" if error.detail else done, definite=False)
 
 
-async def outcomes(calls: Sequence[Awaitable[_Result]]) -> list[_Result | Refused]:
+async def outcomes[Result](calls: Sequence[Awaitable[Result]]) -> list[Result | Refused]:
     """Run the calls concurrently, each to its end, and return their results and errors."""
     if len(calls) == 1:
         return [await _outcome(calls[0])]
@@ -78,7 +75,7 @@ def raise_first(results: Sequence[object]) -> None:
             raise result
 
 
-async def _outcome(call: Awaitable[_Result]) -> _Result | Refused:
+async def _outcome[Result](call: Awaitable[Result]) -> Result | Refused:
     try:
         return await call
     except Refused as error:

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.errors import Error, Refused
@@ -46,8 +46,6 @@ then, and hold back ordered keys until then. A slower coordinator is fenced, so 
 SHARED_RECORD_BYTES_MAX = 16 << 10
 """Small enough that a full batch of calls fits one frame."""
 _INSTANCE_MAX = (1 << 64) - 1
-
-_Result = TypeVar("_Result")
 
 
 class _Target(NamedTuple):
@@ -242,17 +240,17 @@ class Producer:
         frame = HalfFrame([joined(batches)], target.group, identity, check_after_ms=target.check_after_ms)
         return await self._forwarding.prepare(target.principal, frame)
 
-    async def _store(
+    async def _store[Result](
         self,
         principal: Principal,
         group: str,
         messages: Sequence[Message],
         request_id: str,
-        store: Callable[[list[Part], Request | None, int], Awaitable[_Result]],
+        store: Callable[[list[Part], Request | None, int], Awaitable[Result]],
         queue: int | None = None,
         *,
         in_batch: bool = False,
-    ) -> _Result:
+    ) -> Result:
         """Store the messages, and keep it cheap to refuse a caller that ignores retry times."""
         refusals = self._forwarding.pools.refusals
         try:
@@ -267,15 +265,15 @@ class Producer:
                 raise
             raise await refusals.delayed(principal.name, error, _cost(messages)) from None
 
-    async def _place_and_store(
+    async def _place_and_store[Result](
         self,
         principal: Principal,
         group: str,
         messages: Sequence[Message],
         request_id: str,
-        store: Callable[[list[Part], Request | None, int], Awaitable[_Result]],
+        store: Callable[[list[Part], Request | None, int], Awaitable[Result]],
         queue: int | None,
-    ) -> _Result:
+    ) -> Result:
         """Validate and place the messages, then `store` them. `group` is empty for a send."""
         now_ms = self._forwarding.directory.clock_ms()
         is_long = len(messages) > MESSAGES_MAX

@@ -57,7 +57,7 @@ class TransactionReader:
                     return await self._forwarding.call(
                         Messaging.read_halves, self._principal, self._group, shard, places, bytes_max
                     )
-        except (Refused, TimeoutError):
+        except Refused, TimeoutError:
             return [None] * len(places)
 
     async def read(self, check: Check, bytes_max: int = RECORD_BYTES_MAX) -> list[Half | None]:

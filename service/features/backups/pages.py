@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -27,8 +27,6 @@ PROBE_S = 0.001
 REST_SHARE = 12
 """The pause as a multiple of the work before it, on a loop that is otherwise fully busy."""
 REST_S_MAX = 0.1
-
-Position = TypeVar("Position", bytes, int)
 
 
 class Page(Struct, frozen=True):
@@ -92,7 +90,9 @@ class PageReader:
             self._repair(self._export.shard, index)
             raise Refused(Error.BODY_DAMAGED, str(error)) from None
 
-    async def _fill(self, records: Iterator[tuple[Position, bytes]], last: Position) -> tuple[bytes, Position]:
+    async def _fill[Position: (bytes, int)](
+        self, records: Iterator[tuple[Position, bytes]], last: Position
+    ) -> tuple[bytes, Position]:
         page, size = list[bytes](), 0
         for position, record in records:
             page.append(record)

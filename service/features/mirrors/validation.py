@@ -59,7 +59,7 @@ def _check_tls(mirror: Mirror, key: str) -> None:
     check_text(key, 1, PEM_BYTES_MAX, "tls_key")
     try:
         public_key = load_pem_private_key(key.encode(), None).public_key()
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise _invalid("tls_key is not an unencrypted private key in PEM format") from None
     if public_key != _certificate(mirror.tls_certificate, "tls_certificate").public_key():
         raise _invalid("tls_key is not the key of tls_certificate")

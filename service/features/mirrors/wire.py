@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 import msgspec
 from google.protobuf.message import Message
 from msgspec import Struct
-
-_Struct = TypeVar("_Struct", bound=Struct)
 
 
 def fields_of(value: Struct) -> dict[str, Any]:
@@ -23,7 +21,7 @@ def _plain(value: object) -> object:
     return fields_of(value) if isinstance(value, Struct) else value
 
 
-def struct_of(kind: type[_Struct], message: Message) -> _Struct:
+def struct_of[AnyStruct: Struct](kind: type[AnyStruct], message: Message) -> AnyStruct:
     """Return a message as a struct."""
     return kind(*[_typed(each, getattr(message, name)) for name, each in _types(kind).items()])
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import lru_cache
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import Concatenate
 
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
@@ -15,9 +15,6 @@ from tallymq.service.features.mqtt.store import MqttStore
 
 RETRY_S = 0.5
 
-_Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result")
-
 
 @lru_cache(4_096)
 def from_any_host(principal: Principal) -> Principal:
@@ -25,18 +22,18 @@ def from_any_host(principal: Principal) -> Principal:
     return principal._replace(source="")
 
 
-async def on_store(
+async def on_store[**Arguments, Result](
     core: Core,
-    function: Callable[Concatenate[MqttStore, _Arguments], Awaitable[_Result]],
+    function: Callable[Concatenate[MqttStore, Arguments], Awaitable[Result]],
     /,
-    *positional: _Arguments.args,
-    **named: _Arguments.kwargs,
-) -> _Result:
+    *positional: Arguments.args,
+    **named: Arguments.kwargs,
+) -> Result:
     """Run a method of the leader's store. Raises Refused."""
     return await core.forwarding.call.using(OPERATIONS)(function, *positional, **named)
 
 
-async def retrying(core: Core, call: Callable[[], Awaitable[_Result]]) -> _Result:
+async def retrying[Result](core: Core, call: Callable[[], Awaitable[Result]]) -> Result:
     """Repeat an idempotent call for as long as its error is retryable and the server is not stopping."""
     while True:
         try:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from typing import Generic, TypeVar
 
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.service.core.errors import Error, Refused
@@ -13,8 +12,6 @@ LEVELS_MAX = 32
 WILDCARDS = ("+", "#")
 _SHARE = re.compile(r"\$share/([A-Za-z0-9._-]{1,128})/(.+)")
 _ESCAPES = str.maketrans({"+": "%2B", "#": "%23"})
-
-_Value = TypeVar("_Value")
 
 
 def first_level(name: str) -> str:
@@ -63,23 +60,23 @@ def name_of(topic: str, key: str, catch_all: str) -> str:
     return key if level in (catch_all, first_level(key)) else f"{level}/{key}"
 
 
-class FilterTree(Generic[_Value]):
+class FilterTree[Value]:
     """A trie of filters. The cost of a match does not grow with the number of filters that do not match."""
 
     __slots__ = ("_children", "_values")
 
     def __init__(self) -> None:
-        self._children: dict[str, FilterTree[_Value]] = {}
-        self._values: dict[_Value, None] = {}
+        self._children: dict[str, FilterTree[Value]] = {}
+        self._values: dict[Value, None] = {}
 
-    def add(self, pattern: str, value: _Value) -> None:
+    def add(self, pattern: str, value: Value) -> None:
         """Add a value under a filter."""
         node = self
         for level in pattern.split("/"):
             node = node._children.setdefault(level, FilterTree())
         node._values[value] = None
 
-    def remove(self, pattern: str, value: _Value) -> None:
+    def remove(self, pattern: str, value: Value) -> None:
         """Remove a value that was added."""
         level, separator, rest = pattern.partition("/")
         child = self._children[level]
@@ -90,7 +87,7 @@ class FilterTree(Generic[_Value]):
         if not child._values and not child._children:
             del self._children[level]
 
-    def match(self, name: str) -> list[_Value]:
+    def match(self, name: str) -> list[Value]:
         """Return the values of all filters that match a name."""
         nodes, ends = [self], []
         for depth, level in enumerate(name.split("/")):

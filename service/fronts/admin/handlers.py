@@ -422,7 +422,7 @@ class Admin(AccessHandlers):
     async def get_history(self, request: pb.GetHistoryRequest, principal: Principal) -> pb.GetHistoryReply:
         history = await self._call(MonitoringAdmin.get_history, principal, request.limit)
         samples = [pb.HistorySample(**asdict(sample)) for sample in history.samples]
-        return pb.GetHistoryReply(cluster=self._cluster, **vars(history) | {"samples": samples})
+        return pb.GetHistoryReply(cluster=self._cluster, **dict[str, Any](vars(history), samples=samples))
 
     async def get_flows(self, _request: pb.GetFlowsRequest, principal: Principal) -> pb.GetFlowsReply:
         flows = await self._call(MonitoringAdmin.get_flows, principal)

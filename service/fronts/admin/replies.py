@@ -153,7 +153,7 @@ def shard_report(report: ShardReport) -> pb.ShardReport:
         )
         for peer, connected in report.peers
     ]
-    return pb.ShardReport(**vars(report) | {"status": shard(report.status), "peers": peers})
+    return pb.ShardReport(**dict[str, Any](vars(report), status=shard(report.status), peers=peers))
 
 
 def operation(found: Operation) -> pb.Operation:
@@ -190,7 +190,7 @@ def change(found: MembershipChange) -> dict[str, Any]:
 def admission(found: Admission, cluster: str) -> pb.JoinReply:
     """Encode what an admitted node receives."""
     settings = [pb.Setting(name=name, value=value) for name, value in found.settings.items()]
-    return pb.JoinReply(cluster=cluster, **vars(found) | {"nodes": map(node, found.nodes), "settings": settings})
+    return pb.JoinReply(cluster=cluster, **dict[str, Any](vars(found), nodes=map(node, found.nodes), settings=settings))
 
 
 def listed_group(name: str, listed: ListedGroup) -> pb.Group:

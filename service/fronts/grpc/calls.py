@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 import grpc
@@ -36,7 +36,6 @@ SMALL_REQUEST_BYTES = 4 << 10
 """Requests up to this size are parsed at once. Larger ones share a time slice per loop iteration."""
 TARGETS_CACHED = 64
 CALLERS_CACHED = 4_096
-_Request = TypeVar("_Request", bound=Message)
 
 log = structlog.get_logger("tallymq.service")
 
@@ -99,9 +98,9 @@ async def principal_of(context: Context, core: Core) -> Principal:
     return await core.authenticator.authenticate(caller, headers) if headers else certified_principal(caller)
 
 
-async def read_first(
-    context: Context, request_type: type[_Request], bytes_max: int = WAITING_REQUEST_BYTES_MAX
-) -> _Request:
+async def read_first[Request: Message](
+    context: Context, request_type: type[Request], bytes_max: int = WAITING_REQUEST_BYTES_MAX
+) -> Request:
     """Return the first message of a stream, which identifies the client. Raises Refused."""
     try:
         async with asyncio.timeout(FIRST_MESSAGE_S):
@@ -190,12 +189,12 @@ class Calls:
         self._methods: dict[str, Any] = {}
         self._parsing = SharedTimeSlice()
 
-    def unary(
+    def unary[Request: Message](
         self,
         name: str,
-        request_type: type[_Request],
-        handle: Callable[[_Request, Principal], Awaitable[Message]],
-        singles: Callable[[_Request], int] = no_singles,
+        request_type: type[Request],
+        handle: Callable[[Request, Principal], Awaitable[Message]],
+        singles: Callable[[Request], int] = no_singles,
         bytes_max: int = REQUEST_BYTES_MAX,
     ) -> None:
         """Add a method: `handle(request, principal)` returns the reply or raises Refused."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
@@ -18,8 +18,6 @@ from tallymq.proto.broker_logic.batches import BATCHES_MAX
 from tallymq.proto.broker_logic.validation import FEWER_MESSAGES, REASON_BYTES_MAX
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.simple.model import MESSAGES_MAX
-
-_Message = TypeVar("_Message", bound=Message)
 
 RECEIVE_BYTES_MAX = 8 << 20
 """Twice the frame limit, so that a slightly oversized frame gets our error instead of the library's."""
@@ -57,12 +55,12 @@ def no_singles(_message: Message) -> int:
     return 0
 
 
-def decode(
-    message_type: type[_Message],
+def decode[AnyMessage: Message](
+    message_type: type[AnyMessage],
     raw: bytes,
-    singles: Callable[[_Message], int] = no_singles,
+    singles: Callable[[AnyMessage], int] = no_singles,
     bytes_max: int = REQUEST_BYTES_MAX,
-) -> _Message:
+) -> AnyMessage:
     """Parse `raw`. Raises Refused MALFORMED_REQUEST or REPEATED_FIELD.
 
     `singles` counts the packed lists with one item. Such a list may validly be encoded one byte shorter than canonical,
@@ -88,7 +86,7 @@ def _with_clean_reason(descriptor: Any, raw: bytes) -> bytes:  # noqa: ANN401 - 
     path = _REASON_PATHS.get(descriptor.name)
     try:
         return raw if path is None else _clean_field(descriptor, raw, path)
-    except (IndexError, Refused):
+    except IndexError, Refused:
         return raw
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import grpc
 import structlog
@@ -29,8 +29,8 @@ from tallymq.service.fronts.grpc.fields import WAITING_REQUEST_BYTES_MAX, decode
 from tallymq.service.fronts.grpc.intake import END, Context, StrangerReads
 from tallymq.service.fronts.grpc.status import abort
 
-Methods: TypeAlias = "dict[str, grpc.RpcMethodHandler[Any, Any]]"
-Status: TypeAlias = "health_pb2.HealthCheckResponse.ServingStatus"
+type Methods = dict[str, grpc.RpcMethodHandler[Any, Any]]
+type Status = health_pb2.HealthCheckResponse.ServingStatus
 ERROR_FILES = (any_pb2.DESCRIPTOR, duration_pb2.DESCRIPTOR, status_pb2.DESCRIPTOR, error_details_pb2.DESCRIPTOR)
 """The types of an error's details, dependencies first. Tools such as grpcurl look them up by reflection."""
 WATCHES_MAX = 10_000

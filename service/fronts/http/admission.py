@@ -84,7 +84,7 @@ class Admission:
                     body += await request.content.readany()
             except TimeoutError:
                 raise Refused(Error.REQUEST_TOO_SLOW, f"{len(body)} bytes of the body arrived") from None
-            except (web.RequestPayloadError, HttpProcessingError, ConnectionError):
+            except web.RequestPayloadError, HttpProcessingError, ConnectionError:
                 raise malformed("the body is cut off, or its chunks are invalid") from None
             _check_size(len(body), bytes_max)
             if len(body) > UNCOUNTED_BYTES:
@@ -127,5 +127,5 @@ async def _send(request: web.Request, response: web.Response, connection: Connec
         async with asyncio.timeout(WRITE_S_MAX):
             await response.prepare(request)
             await response.write_eof()
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         connection.abort()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from array import array
 from itertools import accumulate
-from typing import TypeVar
 
 import msgspec
 
@@ -14,7 +13,6 @@ from tallymq.service.fronts.http.problems import malformed
 
 DEPTH_MAX = 64
 
-_Value = TypeVar("_Value")
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _DIGITS_TO_ZERO = bytes.maketrans(b"123456789", b"000000000")
 _TOO_MANY_DIGITS = b"0" * 4_301
@@ -31,7 +29,7 @@ def with_valid_text(raw: bytes) -> bytes:
     return _LONE_SURROGATE.sub("\ufffd", text.replace("\\\\", "\\u005c")).encode()
 
 
-def parse_json(raw: bytes, kind: type[_Value]) -> _Value:
+def parse_json[Value](raw: bytes, kind: type[Value]) -> Value:
     """Parse a request body in UTF-8, with or without a byte order mark. Raises Refused."""
     try:
         raw = utf8_text(raw, "the body").encode()
@@ -53,7 +51,7 @@ def as_json(body: bytes) -> msgspec.Raw | None:
             return None
         # This validates without building objects, which for megabytes of small values would block the event loop.
         return msgspec.json.decode(body, type=msgspec.Raw)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

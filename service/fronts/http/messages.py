@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterator, Sequence
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 from urllib.parse import quote
 
 import msgspec
@@ -47,7 +47,6 @@ StringForm = Annotated[
     Meta(pattern="^[0-9]{1,19}$", description="The same number in decimal digits, which JavaScript does not round."),
 ]
 
-_Form = TypeVar("_Form", bound="Content")
 _KNOWN_HEADERS = {name.lower() for name in PUBLISH_HEADERS}
 _UNESCAPED = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) not in '"%')
 _PRINTABLE = re.compile(r"[ -~]+")
@@ -172,7 +171,7 @@ def body_fields(body: bytes) -> dict[str, Any]:
     return {"body": text} if parsed is None else {"body": text, "json": parsed}
 
 
-def to_json(message: StoredMessage, form: type[_Form]) -> _Form:
+def to_json[Form: "Content"](message: StoredMessage, form: type[Form]) -> Form:
     """Return the JSON form of a message."""
     fields = fields_of(message)
     del fields["body"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 from aiohttp import web
@@ -273,7 +273,7 @@ async def _checks(call: Call) -> ChecksReply:
 def check_to_json(check: TransactionCheck) -> Check:
     """Return the JSON form of a check."""
     found = [messages.to_json(each, CheckedMessage) for each in check.messages]
-    return Check(**msgspec.structs.asdict(check) | {"messages": found})
+    return Check(**dict[str, Any](msgspec.structs.asdict(check), messages=found))
 
 
 async def _lease(call: Call, max_messages: int, max_per_key: int = 1) -> list[Received]:

@@ -112,7 +112,7 @@ class Proxy:
                     content = await reply.read()
             except aiohttp.ClientConnectorError:
                 continue
-            except (aiohttp.ClientError, TimeoutError):
+            except aiohttp.ClientError, TimeoutError:
                 raise _unanswered() from None
             if not _was_not_served(reply.status, content):
                 answer = _end_to_end(reply.headers)
@@ -127,7 +127,7 @@ async def _send_changes_once(request: aiohttp.ClientRequest, send: aiohttp.Clien
         return await send(request)
     except aiohttp.ClientConnectorError:
         raise
-    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):
+    except aiohttp.ClientOSError, aiohttp.ServerDisconnectedError:
         if request.method in ("GET", "HEAD"):
             raise
         raise _unanswered() from None

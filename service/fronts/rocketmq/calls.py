@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import grpc
 import structlog
@@ -39,7 +39,6 @@ SKEW_S_MAX = 15 * 3_600
 # The Go client follows the key's ID with a slash and a scope.
 _SIGNED = re.compile(rf"MQv2-HMAC-SHA1 +Credential=({KEY_ID.pattern})\b(?:.*\bSignature=(\w{{40}}))?")
 _TIME = re.compile(r"(\d{4})-?(\d\d)-?(\d\d)T(\d\d):?(\d\d):?(\d\d)[\w.:+-]{0,20}")
-_Request = TypeVar("_Request", bound=Message)
 
 log = structlog.get_logger("tallymq.service")
 
@@ -68,11 +67,11 @@ class Calls:
         self._methods: dict[str, Any] = {}
         self._parsing = SharedTimeSlice()
 
-    def unary(
+    def unary[Request: Message](
         self,
         name: str,
-        request_type: type[_Request],
-        handle: Callable[[Call, _Request], Awaitable[Message]],
+        request_type: type[Request],
+        handle: Callable[[Call, Request], Awaitable[Message]],
         bytes_max: int = REQUEST_BYTES_MAX,
     ) -> None:
         """Add a method: `handle` returns the reply, or raises Refused or Rejected."""

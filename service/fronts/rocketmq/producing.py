@@ -64,7 +64,7 @@ class Producing:
             ids: Sequence[str] = [await self._simple.send_one(call.principal, messages[0], request_id=request_id)]
         else:
             ids = (await self._simple.send(call.principal, messages, request_id=request_id)).message_ids
-        return pb.SendMessageResponse(status=OK, entries=map(_entry, messages, ids))
+        return pb.SendMessageResponse(status=OK, entries=map(_entry, messages, ids, strict=False))
 
     async def recall(self, call: Call, request: pb.RecallMessageRequest) -> pb.RecallMessageResponse:
         """Handle RecallMessage."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 from msgspec.structs import asdict
 
@@ -178,7 +179,7 @@ class _Handlers:
     async def read(self, request: broker_pb2.BroadcastRequest, principal: Principal) -> broker_pb2.BroadcastReply:
         given = {field.name: getattr(request, field.name) for field in request.DESCRIPTOR.fields}
         found = await self._simple.read(principal, **given)
-        return broker_pb2.BroadcastReply(**asdict(found) | {"messages": map(fields_of, found.messages)})
+        return broker_pb2.BroadcastReply(**dict[str, Any](asdict(found), messages=map(fields_of, found.messages)))
 
     async def ack(self, request: broker_pb2.AckRequest, principal: Principal) -> broker_pb2.SettleReply:
         await self._simple.ack(principal, request.receipts)
@@ -246,4 +247,4 @@ def _error_message(error: Refused) -> broker_pb2.TransactionError:
 
 
 def _check_message(check: TransactionCheck) -> broker_pb2.TransactionCheck:
-    return broker_pb2.TransactionCheck(**asdict(check) | {"messages": map(fields_of, check.messages)})
+    return broker_pb2.TransactionCheck(**dict[str, Any](asdict(check), messages=map(fields_of, check.messages)))

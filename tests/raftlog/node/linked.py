@@ -102,5 +102,5 @@ async def told(port: int, context: ssl.SSLContext | None, data: bytes) -> bytes:
                 return await reader.read()
             finally:
                 writer.close()
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         return b""

@@ -42,7 +42,7 @@ class Load:
             for node in itertools.cycle(self._nodes.values()):
                 try:
                     offset: int = await node.ask("publish", shard, number=number)
-                except (Gone, Refused):
+                except Gone, Refused:
                     # The frame has an identity, so a retry is safe even if it was stored.
                     await asyncio.sleep(0.01)
                     continue

@@ -41,7 +41,7 @@ def read(node: Node, reference: Reference) -> bytes | None:
     """Read as a shard's handle does, requesting a repair of a damaged body."""
     try:
         return node.read(reference)
-    except (AssertionError, BodyDamaged):
+    except AssertionError, BodyDamaged:
         node.snapshots.damaged(reference)
         return None
 

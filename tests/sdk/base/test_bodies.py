@@ -56,7 +56,7 @@ class Order:
     id: uuid.UUID
     lines: list[Line]
     totals: dict[date, Decimal] = field(default_factory=dict)
-    parent: "Order | None" = None
+    parent: "Order | None" = None  # noqa: UP037 - programs quote it
 
     def __post_init__(self) -> None:
         if len(self.lines) > 2:

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import functools
 import sqlite3
-import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import pydantic

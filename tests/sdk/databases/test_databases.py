@@ -48,7 +48,7 @@ def sum_of(postgres: Postgres, mariadb: MariaDb) -> tuple[int, int]:
     return int(str(there[0])), int(str(here[0]))
 
 
-def connect_mariadb(mariadb: MariaDb) -> "pymysql.Connection[Any]":
+def connect_mariadb(mariadb: MariaDb) -> pymysql.Connection[Any]:
     return pymysql.connect(host="127.0.0.1", port=mariadb.port, user="root", database="bank", connect_timeout=5)
 
 
@@ -60,7 +60,7 @@ def test_from_postgresql_to_mariadb_with_blocking_drivers(
     with Tally(cluster.url, group="pg", checker=postgres.url) as bank_a, Tally(cluster.url, inbox=url) as bank_b:
 
         @bank_b.consumer(topic, group="maria", concurrency=2)
-        def credit(message: Message, db: "pymysql.Connection[Any]") -> None:
+        def credit(message: Message, db: pymysql.Connection[Any]) -> None:
             with db.cursor() as cursor:
                 cursor.execute("UPDATE account SET balance = balance + %s", (message.json()["amount"],))
 
@@ -85,7 +85,7 @@ def test_from_mariadb_to_postgresql(cluster: Cluster, topic: str, postgres: Post
     ):
 
         @bank_a.consumer(topic, group="pg", concurrency=2)
-        def credit(message: Message, db: "psycopg.Connection[Any]") -> None:
+        def credit(message: Message, db: psycopg.Connection[Any]) -> None:
             db.execute("UPDATE account SET balance = balance + %s", (message.json(),))
 
         bank_a.start()

@@ -38,7 +38,7 @@ def tally(cluster: Cluster, engine: Engine) -> Iterator[Tally]:
 
 
 @pytest.fixture
-def sessions(tally: Tally, engine: Engine) -> "sessionmaker[Session]":
+def sessions(tally: Tally, engine: Engine) -> sessionmaker[Session]:
     maker = sessionmaker(engine)
     tally.bind(maker)
     return maker
@@ -46,7 +46,7 @@ def sessions(tally: Tally, engine: Engine) -> "sessionmaker[Session]":
 
 @pytest.mark.usefixtures("quick_marker_deletion")
 def test_a_commit_sends_and_cleans_up(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], path: Path
 ) -> None:
     with sessions.begin() as session:
         session.get_one(Account, "it").balance -= 100
@@ -58,7 +58,7 @@ def test_a_commit_sends_and_cleans_up(
 
 
 def test_a_rollback_never_calls_the_service(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], path: Path
 ) -> None:
     with sessions() as session:
         session.get_one(Account, "it").balance = 0
@@ -75,7 +75,7 @@ def test_a_rollback_never_calls_the_service(
 
 
 def test_a_savepoint_rolled_back_takes_only_its_own_messages(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]"
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session]
 ) -> None:
     with sessions.begin() as session:
         tally.publish(session, topic, "outer")
@@ -95,7 +95,7 @@ def test_a_savepoint_rolled_back_takes_only_its_own_messages(
 
 
 def test_a_half_that_cannot_be_stored_fails_the_commit(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], path: Path
 ) -> None:
     session = sessions()
     session.get_one(Account, "it").balance = 0
@@ -109,7 +109,7 @@ def test_a_half_that_cannot_be_stored_fails_the_commit(
 
 
 def test_a_commit_that_fails_after_the_halves_is_left_to_the_check(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], path: Path
 ) -> None:
     def fail(_session: Session) -> None:
         raise LookupError
@@ -170,7 +170,7 @@ async def test_async_sessions_send_on_commit(cluster: Cluster, topic: str, path:
 
 
 def test_what_the_session_holds_is_written_before_the_markers(
-    topic: str, tally: Tally, sessions: "sessionmaker[Session]", engine: Engine
+    topic: str, tally: Tally, sessions: sessionmaker[Session], engine: Engine
 ) -> None:
     said: list[str] = []
 
@@ -190,7 +190,7 @@ def test_what_the_session_holds_is_written_before_the_markers(
 
 
 def test_a_savepoint_released_while_committing_decides_nothing(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], path: Path
 ) -> None:
     def fail_after_a_savepoint(session: Session) -> None:
         if session.in_nested_transaction():
@@ -213,7 +213,7 @@ def test_a_savepoint_released_while_committing_decides_nothing(
 
 
 def test_what_hooks_publish_while_the_session_commits_goes_out(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], path: Path
 ) -> None:
     """The commit flushes twice, because the second flush writes what the first one's hook added."""
 
@@ -231,7 +231,7 @@ def test_what_hooks_publish_while_the_session_commits_goes_out(
 
 
 def test_what_is_published_too_late_for_the_commit_fails_it(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], path: Path
 ) -> None:
     # Registered after the SDK's listener, which found no messages to prepare.
     @event.listens_for(sessions, "before_commit")
@@ -244,7 +244,7 @@ def test_what_is_published_too_late_for_the_commit_fails_it(
 
 
 def test_a_commit_that_failed_may_be_made_again_and_sends_once(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], path: Path
 ) -> None:
     problems = [LookupError("before there was a message"), LookupError("when its half was stored")]
 
@@ -266,7 +266,7 @@ def test_a_commit_that_failed_may_be_made_again_and_sends_once(
 
 
 def test_savepoints_left_open_go_with_the_commit_and_so_do_their_messages(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], path: Path
 ) -> None:
     with sessions.begin() as session:
         tally.publish(session, topic, "outside")
@@ -321,7 +321,7 @@ def test_a_session_bound_more_than_once_sends_once(
 
 
 def test_two_clients_on_one_session_send_what_is_theirs(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", engine: Engine
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], engine: Engine
 ) -> None:
     with Tally(cluster.url, group="other", checker=engine) as other:
         other.bind(sessions)
@@ -339,7 +339,7 @@ def test_a_session_in_an_outer_transaction_sends_nothing_before_that_ends(
     cluster: Cluster,
     topic: str,
     tally: Tally,
-    sessions: "sessionmaker[Session]",
+    sessions: sessionmaker[Session],
     engine: Engine,
     path: Path,
     commits: bool,
@@ -364,7 +364,7 @@ def test_a_session_in_an_outer_transaction_sends_nothing_before_that_ends(
 
 
 def test_a_client_closed_while_a_session_commits_fails_no_commit(
-    cluster: Cluster, topic: str, tally: Tally, sessions: "sessionmaker[Session]", engine: Engine, path: Path
+    cluster: Cluster, topic: str, tally: Tally, sessions: sessionmaker[Session], engine: Engine, path: Path
 ) -> None:
     # The halves are stored and the markers written, so only the database decides the outcome from here on.
     event.listen(engine, "commit", lambda _connection: tally.close())

@@ -46,7 +46,7 @@ def background_sql(bank: Bank) -> StatusSql:
     return StatusSql(source_of(bank.url()), DaemonThreads(1, "test"))
 
 
-def carried(connection: "psycopg.Connection[tuple[object, ...]]") -> str:
+def carried(connection: psycopg.Connection[tuple[object, ...]]) -> str:
     """Return the data that a half of the open transaction carries for checks."""
     return drive(PsycopgAdapter(), connection, status.current())
 

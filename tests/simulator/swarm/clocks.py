@@ -20,18 +20,18 @@ WRONG_MS = (8 * 86_400_000, 86_400_000, 3_600_000, -600_000)
 SLACK_MS = 2 * STEP_MS_MIN
 
 
-def _records_jumps(world: "Swarm") -> bool:
+def _records_jumps(world: Swarm) -> bool:
     return all(recorded_version(log.model.view) >= TIME_STEPS_VERSION for log in world.logs)
 
 
-def suspend(world: "Swarm", duration_ms: int) -> None:
+def suspend(world: Swarm, duration_ms: int) -> None:
     """Suspend all machines. Their monotonic clocks omit the time, so every leader stays."""
     if _records_jumps(world):
         for node in world.nodes.values():
             node.wall_ahead_ms += duration_ms
 
 
-def set_wrong(world: "Swarm", fault: Fault, count: int) -> None:
+def set_wrong(world: Swarm, fault: Fault, count: int) -> None:
     """Set some clocks wrong for a while. Meanwhile all nodes restart, or one shard changes its leader."""
     # A new epoch needs clocks that are right, and that no fencing token is ahead of.
     if count > 1 and (not _records_jumps(world) or {"restore", "recover"} & {*world.shape.faults}):
@@ -45,7 +45,7 @@ def set_wrong(world: "Swarm", fault: Fault, count: int) -> None:
         world.logs[fault.size % len(world.logs)].depose(0)
 
 
-def shards_off(world: "Swarm") -> Iterator[str]:
+def shards_off(world: Swarm) -> Iterator[str]:
     """Yield each shard whose time is not the true time."""
     for log in world.logs:
         off_ms = log.leader.node.handles[log.number].clock_ms - world.now_ms if log.leader else 0

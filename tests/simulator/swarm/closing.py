@@ -32,7 +32,7 @@ MAY_REMAIN = (
 SINGLE_KEYS = (keys.COUNTING, keys.ACCESS, keys.WEBHOOK_SUMMARY, keys.FORGOTTEN, keys.CLOCK)
 
 
-def close(world: "Swarm") -> None:
+def close(world: Swarm) -> None:
     """Raise Violation unless the run ends as it should."""
     world.note("heal")
     world.faults.heal()
@@ -56,7 +56,7 @@ def close(world: "Swarm") -> None:
         log.model.recount()
 
 
-def _settle(world: "Swarm", problems: Callable[["Swarm"], Iterator[str]], *works: Work) -> None:
+def _settle(world: Swarm, problems: Callable[[Swarm], Iterator[str]], *works: Work) -> None:
     """Let time pass until there is no problem. Before each look, a client does each of `works`."""
     end_us, pause_us = world.now_us + SETTLES_US_MAX, LOOK_US
     while True:
@@ -71,21 +71,21 @@ def _settle(world: "Swarm", problems: Callable[["Swarm"], Iterator[str]], *works
         pause_us += pause_us // 2
 
 
-def _models(world: "Swarm") -> list[ShardModel]:
+def _models(world: Swarm) -> list[ShardModel]:
     return [log.model for log in world.logs]
 
 
-def _outages(world: "Swarm") -> Iterator[str]:
+def _outages(world: Swarm) -> Iterator[str]:
     yield from (f"liveness: {node.name} is down" for node in world.members() if not node.alive)
     yield from (f"liveness: shard {log.number} has no leader" for log in world.logs if log.leader is None)
 
 
-def _clients(world: "Swarm") -> Iterator[str]:
+def _clients(world: Swarm) -> Iterator[str]:
     if world.clients:
         yield f"liveness: {world.clients} clients wait for ever"
 
 
-def _undecided(world: "Swarm") -> Iterator[str]:
+def _undecided(world: Swarm) -> Iterator[str]:
     for model in _models(world):
         if lookup.in_doubt_total(model.view) or cross_shard.shards_with_undelivered(model.view):
             yield f"liveness: shard {model.number} has transactions that are in doubt or not confirmed"
@@ -95,12 +95,12 @@ def _undecided(world: "Swarm") -> Iterator[str]:
         yield missing
 
 
-def _undelivered(world: "Swarm") -> Iterator[str]:
+def _undelivered(world: Swarm) -> Iterator[str]:
     for _, place in consuming.unfinished(world):
         yield f"liveness: {place} does not get all its messages"
 
 
-def _wrong_dead_letters(world: "Swarm") -> Iterator[str]:
+def _wrong_dead_letters(world: Swarm) -> Iterator[str]:
     for model in _models(world):
         stored = {place: set[int]() for place in model.places()}
         for key, dead in pairs(model.view, keys.DEAD_LETTERS, DeadState):
@@ -118,7 +118,7 @@ def _wrong_dead_letters(world: "Swarm") -> Iterator[str]:
                     yield f"dead letters: {place} has {stored[place]} and counts {cursor.dead_letters}, not {wanted}"
 
 
-def _different_replicas(world: "Swarm") -> Iterator[str]:
+def _different_replicas(world: Swarm) -> Iterator[str]:
     for model in _models(world):
         start, end = state_key(model.number, 0, b""), state_range_end(model.number, 0)
         for node in world.running():
@@ -128,7 +128,7 @@ def _different_replicas(world: "Swarm") -> Iterator[str]:
                 yield f"replicas: {node.name} has another state of shard {model.number}"
 
 
-def _existing(world: "Swarm") -> Iterator[str]:
+def _existing(world: Swarm) -> Iterator[str]:
     for thing in sorted(catalog.stored(world.logs[0].model.view) - {("user", ADMINISTRATOR.encode())}):
         yield f"deletion: {thing} cannot be deleted"
     # A group that was first used on another shard can be deleted once the metadata shard has adopted it.
@@ -137,7 +137,7 @@ def _existing(world: "Swarm") -> Iterator[str]:
         yield from (f"deletion: shard {model.number} keeps group {each.name}" for each in groups if each.info)
 
 
-def _leftovers(world: "Swarm") -> Iterator[str]:
+def _leftovers(world: Swarm) -> Iterator[str]:
     for model in _models(world):
         left = [key for key, _ in model.view.items() if not key.startswith(MAY_REMAIN) and key not in SINGLE_KEYS]
         if left:

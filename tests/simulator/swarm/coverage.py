@@ -69,14 +69,14 @@ def _is_ahead_of_counting(view: View, effects: Sequence[Effect]) -> bool:
 class Coverage:
     """`counts` is by the name of a command or meeting."""
 
-    def __init__(self, world: "Swarm") -> None:
+    def __init__(self, world: Swarm) -> None:
         self.counts = Counter[str]()
         self.has_restored_quota = False
         """Whether the tenant's quotas are those that an epoch began with."""
         self._world = world
 
     def applied(
-        self, shard: "ShardModel", command: c.Command, result: outcomes.Result, effects: Sequence[Effect]
+        self, shard: ShardModel, command: c.Command, result: outcomes.Result, effects: Sequence[Effect]
     ) -> None:
         """Count a command. The shard's state and model are still those before its entry."""
         if not took_effect(command, result, effects):

@@ -35,7 +35,7 @@ def _uses() -> list[tuple[ModuleType, str]]:
 
 
 @contextmanager
-def simulated(world: "Swarm") -> Iterator[None]:
+def simulated(world: Swarm) -> Iterator[None]:
     """Within the block, the service sees only the world."""
     chance = world.random("environment")
     clocks = {

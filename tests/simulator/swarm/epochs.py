@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 class Backup:
     """Copies of the shards with their models, and what clients had been told before the first."""
 
-    def __init__(self, world: "Swarm") -> None:
+    def __init__(self, world: Swarm) -> None:
         self.promises = deepcopy(world.ledger.promises)
         self.shards: dict[int, ShardModel] = {}
 
@@ -37,7 +37,7 @@ class Backup:
         self.shards[log.number] = log.model.copy()
 
 
-def begin(world: "Swarm", backup: Backup, survivor: "Node | None") -> None:
+def begin(world: Swarm, backup: Backup, survivor: Node | None) -> None:
     """Stop all nodes, and start them, or only the survivor, from the backup."""
     world.restart_all(1_000)
     world.note("epoch", survivor.name if survivor else "restored")

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 class Links:
     """All connections of a run."""
 
-    def __init__(self, world: "Swarm") -> None:
+    def __init__(self, world: Swarm) -> None:
         self._world = world
         self._numbers = count(1)
         self._open: dict[tuple[str, str], int] = {}

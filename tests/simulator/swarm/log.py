@@ -28,7 +28,7 @@ def configuration_of(names: Sequence[str]) -> Configuration:
 class Log:
     """The committed entries of a shard, which are its `model`'s, and who leads it."""
 
-    def __init__(self, world: "Swarm", model: ShardModel) -> None:
+    def __init__(self, world: Swarm, model: ShardModel) -> None:
         self.model = model
         self.number = model.number
         self.leader: Member | None = None
@@ -91,7 +91,7 @@ class Member:
     is_stopped = is_transferring = False
     base_index = configuration_index = 0
 
-    def __init__(self, node: "Node", log: Log) -> None:
+    def __init__(self, node: Node, log: Log) -> None:
         self.node = node
         self.shard = log.number
         self.is_leader = self.is_ready = False

@@ -47,9 +47,9 @@ SETTINGS = load(
 class Node(Machine):
     """A machine whose flushed store outlives its process. `version` is the state machine version that it reports."""
 
-    world: "Swarm"
+    world: Swarm
 
-    def __init__(self, world: "Swarm", name: str) -> None:
+    def __init__(self, world: Swarm, name: str) -> None:
         super().__init__(world, name)
         self.version = STATE_MACHINE_VERSION
         self.life = self.lag_us = self.wall_wrong_ms = 0

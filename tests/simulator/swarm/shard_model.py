@@ -51,7 +51,7 @@ Copies = Counter[tuple[int, int]]
 class ShardModel:
     """A shard's log, its state and its model. Its methods raise Violation."""
 
-    def __init__(self, world: "Swarm", number: int) -> None:
+    def __init__(self, world: Swarm, number: int) -> None:
         self.number = number
         self.payloads: list[bytes] = []
         self.results: list[tuple[Result, ...]] = []

@@ -59,7 +59,7 @@ class Seen:
         with self._lock:
             self.bodies.append(message.json())
 
-    def __enter__(self) -> "Seen":
+    def __enter__(self) -> Seen:
         topic = self._topic
         order = self._tally.admin.describe_topic(topic).topic.order
         # Without key order, only a single worker sees the messages in the order of their queue.

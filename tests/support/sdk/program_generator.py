@@ -12,7 +12,7 @@ RAISE_CHANCE = 0.4
 
 class Step(NamedTuple):
     name: str
-    inside: list["Step"]
+    inside: list[Step]
 
 
 @dataclass(frozen=True)

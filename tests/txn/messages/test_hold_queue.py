@@ -54,7 +54,7 @@ def without_added_fields(new, old):
     if not isinstance(old, list):
         return new
     assert all(not any(added) if isinstance(added, list) else not added for added in new[len(old) :])
-    return list(map(without_added_fields, new, old))
+    return list(map(without_added_fields, new, old, strict=False))
 
 
 @pytest.mark.parametrize(

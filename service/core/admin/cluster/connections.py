@@ -117,7 +117,7 @@ class ConnectionAdmin:
                 if server == self._cluster.node:
                     return await method(self._clients, *arguments)
                 return await self._others.call(server, method, *arguments)
-        except (Refused, OSError):
+        except Refused, OSError:
             return None
 
 

@@ -55,7 +55,7 @@ def members_of(cluster: Cluster, layout: Layout, places: Sequence[NodePlace], sh
 @lru_cache(maxsize=4)
 def _adapted(layout: Layout, places: frozenset[NodePlace], replication_factor: int) -> Sequence[frozenset[str]]:
     stored = [frozenset(layout.nodes[position] for position in voters) for voters in layout.voters]
-    is_unchanged = places == {*map(NodePlace, layout.nodes, layout.zones)}
+    is_unchanged = places == {*map(NodePlace, layout.nodes, layout.zones, strict=False)}
     return stored if is_unchanged else rebalance(stored, [*places], replication_factor)
 
 

@@ -51,7 +51,7 @@ class ContentsReader:
             try:
                 async with asyncio.timeout(ANSWER_S_MAX):
                     await self._fetch_from(number, by_shard[number])
-            except (Refused, TimeoutError):
+            except Refused, TimeoutError:
                 self._failed_shards.add(number)
 
     async def _fetch_from(self, number: int, places: Sequence[_Place]) -> None:

@@ -97,7 +97,7 @@ class MqttFront:
         try:
             is_certified = self._settings.client_certificate_required
             caller = certified_caller(source, tls) if is_certified else Caller(source, tls is not None)
-        except (Refused, OSError):
+        except Refused, OSError:
             writer.transport.abort()
         else:
             self._tasks.start(self._serve(Tcp(reader, writer), writer.transport, caller, needs_password=False))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -16,8 +16,6 @@ from tallymq.service.features.remoting.front.incoming import number_of
 from tallymq.service.features.remoting.front.names import group_name, topic_name
 
 JSON_BYTES_MAX = 512 << 10
-
-_Body = TypeVar("_Body")
 
 
 class Answer(NamedTuple):
@@ -66,7 +64,7 @@ class Call(NamedTuple):
             return group_name(given, tenant_of(self.principal.name))
         return self.group(given)
 
-    def json(self, kind: type[_Body]) -> _Body:
+    def json[Body](self, kind: type[Body]) -> Body:
         """Return the body."""
         if len(self.body) > JSON_BYTES_MAX:
             raise Rejected(Reply.ERROR, f"The request has more than {JSON_BYTES_MAX} bytes.")

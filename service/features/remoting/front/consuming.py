@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from itertools import chain, count
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -63,8 +62,6 @@ REMEMBERED_MAX = 65_536
 LATE_S = 4.0
 """A pull ends so long after its wait, even if its leader is silent or has changed. Clients wait for 30 s."""
 RETRIES_DEFAULT, RETRIES_MAX = 16, (1 << 31) - 1
-
-_Result = TypeVar("_Result")
 
 
 class _Queue(msgspec.Struct, rename="camel", frozen=True):
@@ -244,12 +241,12 @@ class Consuming:
         fail = partial(self._send_back, call.principal, offset=offset, level=level, retries_max=retries_max)
         await self._on(call, call.group(group), with_namespace_of(topic, group), queue, fail)
 
-    async def _on_named(self, call: Call, run: Callable[[Place, int], Awaitable[_Result]]) -> _Result:
+    async def _on_named[Result](self, call: Call, run: Callable[[Place, int], Awaitable[Result]]) -> Result:
         return await self._on(call, _group(call), call.fields.get("topic", ""), call.number("queueId"), run)
 
-    async def _on(
-        self, call: Call, group: str, given: str, queue: int, run: Callable[[Place, int], Awaitable[_Result]]
-    ) -> _Result:
+    async def _on[Result](
+        self, call: Call, group: str, given: str, queue: int, run: Callable[[Place, int], Awaitable[Result]]
+    ) -> Result:
         """Run an operation with the place and the shard of a queue. `given` is its topic's name on the wire."""
         topic = await self._topics.find(call, given)
         try:

@@ -117,7 +117,7 @@ class Decoder:
         del buffer[:end]
         try:
             header = _json_header(raw) if encoding == JSON else _binary_header(raw)
-        except (ValueError, struct.error, RecursionError):
+        except ValueError, struct.error, RecursionError:
             raise Violation("its header cannot be decoded") from None
         if len(header.fields or ()) > FIELDS_MAX or not -(1 << 31) <= header.opaque < 1 << 31:
             raise Violation("its header has too many fields, or a number that is too large")

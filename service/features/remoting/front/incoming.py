@@ -96,7 +96,7 @@ def unbatched(body: bytes) -> Iterator[Sent]:
             yield Sent(properties, body[at + _BATCHED.size : body_end], flag)
             if (at := end) == len(body):
                 return
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         pass
     raise Rejected(Reply.ILLEGAL_MESSAGE, f"The batch is malformed, or has more than {RECORDS_MAX} messages.")
 
@@ -124,7 +124,7 @@ def decompressed(body: bytes, algorithm: int) -> bytes | None:
         window = zlib.MAX_WBITS + 16 * (algorithm == GZIP)
         stream = lz4.frame.LZ4FrameDecompressor() if algorithm == LZ4 else zlib.decompressobj(window)
         found = stream.decompress(body, RECORD_BYTES_MAX)
-    except (zlib.error, zstandard.ZstdError, RuntimeError):
+    except zlib.error, zstandard.ZstdError, RuntimeError:
         return None
     return found if stream.eof else None
 

@@ -71,7 +71,7 @@ def packed_host(host: str, port: int = 0) -> bytes:
     """Return an IPv4 address and a port in eight bytes. Any other host becomes 0.0.0.0."""
     try:
         address = socket.inet_pton(socket.AF_INET, host.removeprefix("::ffff:"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         address = bytes(4)
     return address + port.to_bytes(4)
 

@@ -104,7 +104,7 @@ def retry_after_ms(header: str, now_s: float) -> int:
     except ValueError:
         try:
             date = parsedate_to_datetime(header)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return 0
         wait_s = date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now_s
     return math.ceil(min(wait_s * 1_000, DELAY_MS_MAX)) if wait_s > 0 else 0
@@ -129,7 +129,7 @@ async def _body_of(response: aiohttp.ClientResponse) -> bytes:
             body += chunk
             if len(body) > RESPONSE_BYTES_MAX:
                 return b""
-    except (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError):
+    except aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError:
         return b""
     return bytes(body)
 

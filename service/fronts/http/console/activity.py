@@ -7,7 +7,6 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from tallymq._shared.cluster.survey import Survey
@@ -25,7 +24,6 @@ History = dict[str, dict[int, Sample]]
 EARLY_MS = INTERVAL_MS // 10
 """A timer may fire a little early, but much later."""
 
-_Answer = TypeVar("_Answer")
 _fetched = WeakKeyDictionary[Core, History]()
 """What this server has fetched. A refresh asks only for newer samples, and a node's restart does not erase these."""
 
@@ -90,7 +88,7 @@ def by_slot(samples: Sequence[Sample]) -> dict[int, Sample]:
     return found
 
 
-async def _ask_each(nodes: Survey, ask: Callable[[str], Awaitable[_Answer]]) -> Mapping[str, _Answer]:
+async def _ask_each[Answer](nodes: Survey, ask: Callable[[str], Awaitable[Answer]]) -> Mapping[str, Answer]:
     """Return the answers by node, without those that fail."""
     answers = {}
 

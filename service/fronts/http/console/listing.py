@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from tallymq.service.fronts.http.console.visit import ROWS, Visit
 
@@ -16,15 +16,12 @@ class _Named(Protocol):
     def name(self) -> str: ...
 
 
-_Item = TypeVar("_Item", bound=_Named)
-
-
-async def named_page(
-    visit: Visit, fetch: Callable[[str, int], Awaitable[Sequence[_Item]]], limit_max: int = 1_000
-) -> tuple[list[_Item], str]:
+async def named_page[Item: _Named](
+    visit: Visit, fetch: Callable[[str, int], Awaitable[Sequence[Item]]], limit_max: int = 1_000
+) -> tuple[list[Item], str]:
     """Return the items after the argument `after` whose names contain `q`, and the next `after` if there are more."""
     wanted, after = visit.text("q").lower(), visit.arguments.get("after", "")
-    limit, found = limit_max if wanted else ROWS + 1, list[_Item]()
+    limit, found = limit_max if wanted else ROWS + 1, list[Item]()
     for _ in range(FETCHES_MAX):
         page = await fetch(after, limit)
         found += [each for each in page if wanted in each.name.lower()]

@@ -8,7 +8,6 @@ import re
 import secrets
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 from urllib.parse import parse_qsl, quote, unquote
 
 import structlog
@@ -39,7 +38,6 @@ LOGIN, LOGOUT = url("login"), url("logout")
 _OWN_ADDRESS = re.compile(r"/(?:console/[a-z/-]+)?(?:\?[!-~]*)?")
 _REFERRER = re.compile(r"https?://[^/]+(/.*)")
 _TOKEN = re.compile(r"[\w-]{43}", re.ASCII)
-_Result = TypeVar("_Result")
 
 log = structlog.get_logger("tallymq.service.fronts.http.console")
 
@@ -202,7 +200,7 @@ async def _show(page: Page, visit: Visit, exchange: _Exchange) -> web.Response:
         raise
 
 
-async def _bounded(seconds: float, work: Awaitable[_Result]) -> _Result:
+async def _bounded[AnyResult](seconds: float, work: Awaitable[AnyResult]) -> AnyResult:
     """Run `work` within a deadline. Raises Refused for every failure."""
     try:
         with deadline(seconds):

@@ -6,7 +6,7 @@ import copy
 import hashlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 from urllib.parse import urlencode
 
 from tallymq.proto.parsing import ParseError, count
@@ -20,8 +20,6 @@ from tallymq.txn.model.access import AuthMode, UserState
 
 ROWS = 50
 """The rows of a paged table."""
-
-_Value = TypeVar("_Value")
 
 
 def url(path: str, /, **query: object) -> str:
@@ -80,7 +78,7 @@ class Visit:
         if self.text("confirm") != name:
             raise invalid(f"Nothing was changed: the name that you typed is not {name}.")
 
-    def parsed(self, name: str, parse: Callable[[str], _Value], default: _Value) -> _Value:
+    def parsed[Value](self, name: str, parse: Callable[[str], Value], default: Value) -> Value:
         """Return an argument as a parser of `tallymq.proto.parsing` reads it, or `default` if it is empty."""
         try:
             return parse(self.text(name)) if self.text(name) else default

@@ -58,7 +58,7 @@ def action(feature: str, per_second: float, *commands: type) -> Callable[[Work],
 class Client:
     """One action's access to the service."""
 
-    def __init__(self, node: "Node", chance: Random) -> None:
+    def __init__(self, node: Node, chance: Random) -> None:
         self.chance = chance
         self.world = node.world
         self.ledger = node.world.ledger

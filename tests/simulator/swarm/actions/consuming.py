@@ -114,7 +114,7 @@ async def consume_by_offsets(client: Client) -> None:
     await call(Queues.commit_offset, *at, pulled.next_offset, may_rewind=False)
 
 
-def unfinished(world: "Swarm") -> Iterator[tuple[str, Place]]:
+def unfinished(world: Swarm) -> Iterator[tuple[str, Place]]:
     """Yield each topic and place where a group that has ever consumed the topic is owed a message."""
     models = [log.model for log in world.logs]
     consumed = {(place.group, place.topic_id) for model in models for place in model.places()}

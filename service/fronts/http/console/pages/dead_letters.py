@@ -95,7 +95,9 @@ def _index(visit: Visit, rows: list[tuple[str, str, int]], *, is_complete: bool)
 
 async def _handle_page(visit: Visit, redrive: bool, after: bytes, *, dry_run: bool) -> pb.HandledDeadLetters:
     until_ms = visit.number("until", most=2**52)
-    fields = _selection(visit) | {"limit": LIMIT_MAX, "dry_run": dry_run, "until_time_ms": until_ms, "after": after}
+    fields: dict[str, Any] = dict(
+        _selection(visit), limit=LIMIT_MAX, dry_run=dry_run, until_time_ms=until_ms, after=after
+    )
     admin, principal = visit.admin, visit.principal
     if not redrive:
         return await admin.discard_dead_letters(pb.DiscardDeadLettersRequest(**fields), principal)

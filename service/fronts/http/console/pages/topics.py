@@ -205,7 +205,7 @@ async def _deletions(visit: Visit, reply: pb.GetTopicReply, change: TopicChange)
         try:
             async with asyncio.timeout(COUNT_S_MAX):
                 expired = await plan_purge(call, reply.topic, before_ms, 0, delayed=False)
-        except (Refused, TimeoutError):
+        except Refused, TimeoutError:
             return uncounted
         counts.append(change.expired_text(expired.preview.messages))
     return counts
