@@ -182,9 +182,7 @@ func (offered *load) offer(inFlight int, lasting time.Duration) (found, error) {
 	each, failures := make([]found, inFlight), make(chan error, inFlight)
 	var callers sync.WaitGroup
 	for number := range each {
-		callers.Add(1)
-		go func() {
-			defer callers.Done()
+		callers.Go(func() {
 			mine := found{latencies: map[int64]int64{}}
 			for time.Now().Before(end) && len(failures) == 0 {
 				began := time.Now()
@@ -196,7 +194,7 @@ func (offered *load) offer(inFlight int, lasting time.Duration) (found, error) {
 				mine.latencies[(time.Since(began).Microseconds()+digit-1)/digit*digit]++
 			}
 			each[number] = mine
-		}()
+		})
 	}
 	callers.Wait()
 	all := found{latencies: map[int64]int64{}}

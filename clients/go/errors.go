@@ -92,7 +92,7 @@ func refusalError(refusal *pb.Refusal) *Error {
 
 // statusError converts the error of a gRPC call. Without the broker's details, the transport has failed.
 func statusError(err error) *Error {
-	if known := (*Error)(nil); errors.As(err, &known) {
+	if known, ok := errors.AsType[*Error](err); ok {
 		return known
 	}
 	state := status.Convert(err)

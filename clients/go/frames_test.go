@@ -6,7 +6,7 @@ import "testing"
 // the broker would refuse the frame, for all its callers, with WRONG_QUEUE.
 func TestBatchHasOneQueueCount(t *testing.T) {
 	routed := func(topic string, queueCount uint32) *item {
-		return &item{outgoing: outgoing{topic: topic}, queue: 1, queueCount: queueCount}
+		return &item{topic: topic, queue: 1, queueCount: queueCount}
 	}
 	items := []*item{routed("a", 8), routed("b", 4), routed("a", 8), routed("a", 4)}
 	if count := fitting(items, sharedFrameBytes); count != 3 {

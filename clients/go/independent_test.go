@@ -23,7 +23,7 @@ func TestTransactionsWithSameTopicsShareLaneUpToLimit(t *testing.T) {
 	laneOf := func(topics ...string) *lane {
 		var items []*item
 		for _, topic := range topics {
-			items = append(items, &item{outgoing: outgoing{topic: topic}})
+			items = append(items, &item{topic: topic})
 		}
 		return p.lane(laneKey{topics: topicsOf(items)})
 	}

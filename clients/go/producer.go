@@ -166,8 +166,8 @@ func (p *producer) queueMessage(ctx context.Context, kind kind, message outgoing
 
 // pauseIfStale reports whether to route messages again after an error, and otherwise returns the error to give up with.
 func (p *producer) pauseIfStale(ctx context.Context, err error, retries int, deadline time.Time) (bool, error) {
-	var stale *staleError
-	if !errors.As(err, &stale) {
+	stale, ok := errors.AsType[*staleError](err)
+	if !ok {
 		return false, err
 	}
 	pause := backoff(retries, retryPauseMax)

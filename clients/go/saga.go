@@ -95,10 +95,12 @@ func parseCommand(headers map[string]string) (command, error) {
 		return value
 	}
 	c := command{
-		SagaCommand: SagaCommand{Name: header("name"), ID: header("id"), Phase: SagaPhase(header("phase"))},
-		step:        header("step"),
-		replyTopic:  header("reply-to"),
-		trace:       map[string]string{},
+		Name:       header("name"),
+		ID:         header("id"),
+		Phase:      SagaPhase(header("phase")),
+		step:       header("step"),
+		replyTopic: header("reply-to"),
+		trace:      map[string]string{},
 	}
 	err := json.Unmarshal([]byte(header("results")), &c.Results)
 	if err != nil || !isComplete || c.Results == nil || stateAfter[c.Phase] == "" ||

@@ -35,14 +35,13 @@ func (v *verdict) KeepsAttempt() bool                              { return v.ke
 func (v *verdict) IsDecline() bool                                 { return v.isDecline }
 
 func isVerdict(err error) bool {
-	var decided *verdict
-	return errors.As(err, &decided)
+	_, ok := errors.AsType[*verdict](err)
+	return ok
 }
 
 // verdictOf returns the outermost verdict in an error, or the zero value.
 func verdictOf(err error) verdict {
-	var decided *verdict
-	if errors.As(err, &decided) {
+	if decided, ok := errors.AsType[*verdict](err); ok {
 		return *decided
 	}
 	return verdict{}

@@ -1,13 +1,13 @@
 // The path lies below the library's, so that the program may import its internal load generator.
 module tallymq.example/tallymq/benchmarks/load
 
-go 1.25.0
+go 1.27.0
 
 require (
-	github.com/jackc/pgx/v5 v5.13.0
-	github.com/nats-io/nats.go v1.53.1
-	golang.org/x/sync v0.22.0
-	golang.org/x/sys v0.47.0
+	github.com/jackc/pgx/v5 v5.14.1
+	github.com/nats-io/nats.go v1.56.0
+	golang.org/x/sync v0.25.0
+	golang.org/x/sys v0.51.0
 	tallymq.example/tallymq v0.0.0
 )
 
@@ -15,17 +15,17 @@ require (
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/jackc/pgpassfile v1.0.0 // indirect
 	github.com/jackc/pgservicefile v0.0.0-20240606120523-5a60cdf6a761 // indirect
-	github.com/jackc/puddle/v2 v2.2.3 // indirect
-	github.com/klauspost/compress v1.21.0 // indirect
-	github.com/nats-io/nkeys v0.4.15 // indirect
+	github.com/jackc/puddle/v2 v2.2.4 // indirect
+	github.com/klauspost/compress v1.21.1 // indirect
+	github.com/nats-io/nkeys v1.0.0 // indirect
 	github.com/nats-io/nuid v1.0.1 // indirect
-	github.com/pierrec/lz4/v4 v4.2.0 // indirect
+	github.com/pierrec/lz4/v4 v4.2.1 // indirect
 	github.com/zeebo/xxh3 v1.2.1 // indirect
-	golang.org/x/crypto v0.55.0 // indirect
-	golang.org/x/net v0.58.0 // indirect
-	golang.org/x/text v0.41.0 // indirect
-	google.golang.org/genproto/googleapis/rpc v0.0.0-20260526163538-3dc84a4a5aaa // indirect
-	google.golang.org/grpc v1.83.2 // indirect
+	golang.org/x/crypto v0.62.0 // indirect
+	golang.org/x/net v0.65.0 // indirect
+	golang.org/x/text v0.45.0 // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20261221170044-6871568f69e5 // indirect
+	google.golang.org/grpc v1.86.0 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 

@@ -167,8 +167,7 @@ func (s *span) End(err error) {
 		return
 	}
 	name := fmt.Sprintf("%T", err)
-	var refusal *tallymq.Error
-	if errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*tallymq.Error](err); ok {
 		name = refusal.Name
 	}
 	s.inner.SetAttributes(attribute.String("error.type", name))

@@ -70,7 +70,7 @@ func (l logEmitter) Handle(ctx context.Context, record slog.Record) error {
 	}
 	levels := map[slog.Level]string{slog.LevelWarn: "warning", slog.LevelError: "error"}
 	if level := levels[record.Level]; level != "" {
-		emit(event{Event: "log", Level: level, TraceID: traceID(ctx), payload: payload{Text: &text}})
+		emit(event{Event: "log", Level: level, TraceID: traceID(ctx), Text: &text})
 	} else {
 		log.Print(text)
 	}

@@ -1,9 +1,10 @@
 module example.com/driver
 
-go 1.25.0
+go 1.27.0
 
 require github.com/apache/rocketmq-client-go/v2 v2.1.2
 
+// These stay at the versions that the client requires, because its users get those.
 require (
 	github.com/emirpasic/gods v1.12.0 // indirect
 	github.com/golang/mock v1.3.1 // indirect
