@@ -21,6 +21,9 @@ import (
 	"tallymq.example/tallymq/tallypgx"
 )
 
+// workers is how many transfers are credited at once.
+const workers = 4
+
 type transfer struct {
 	To     string `json:"to"`
 	Amount int64  `json:"amount"`
@@ -35,7 +38,13 @@ func main() {
 }
 
 func run(ctx context.Context, args []string) error {
-	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
+	config, err := pgxpool.ParseConfig(os.Getenv("DATABASE_URL"))
+	if err != nil {
+		return err
+	}
+	// Each worker takes a connection, and the store leaves one more free. pgx's default can be as low as four.
+	config.MaxConns = max(config.MaxConns, workers+1)
+	pool, err := pgxpool.NewWithConfig(ctx, config)
 	if err != nil {
 		return err
 	}
@@ -66,7 +75,7 @@ func run(ctx context.Context, args []string) error {
 		}
 		return send(ctx, store, args[1], transfer{To: args[2], Amount: amount})
 	case len(args) == 1 && args[0] == "receive":
-		store.Handle("transfers", tallymq.HandlerOptions{Workers: 4, Timeout: time.Minute}, credit)
+		store.Handle("transfers", tallymq.HandlerOptions{Workers: workers, Timeout: time.Minute}, credit)
 		return store.Run(ctx)
 	}
 	return errors.New("usage: bank send FROM TO AMOUNT | receive")

@@ -3,6 +3,7 @@ package integration
 import (
 	"context"
 	"errors"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -49,4 +50,17 @@ func TestHandlersThatFillTheirShareOfPoolCanReadThroughIt(t *testing.T) {
 		})
 		equal(d.T, d.countLogs("the pool is too small"), 1)
 	})
+}
+
+func TestPoolNeedsOneConnectionMoreThanWorkers(t *testing.T) {
+	for size, warnings := range map[int]int{8: 1, 9: 0} {
+		t.Run(strconv.Itoa(size), func(t *testing.T) {
+			forDrivers(t, servers[:1], func(d *database) {
+				s := d.store(size, tallymq.Config{Timeout: patience})
+				d.handleKeys(s, "a", func() error { return nil })
+				equal(d.T, d.countLogs("the pool is too small"), warnings)
+				equal(d.T, d.countLogs("workers=8 connections=8 connections_needed=9"), warnings)
+			})
+		})
+	}
 }

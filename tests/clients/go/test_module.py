@@ -97,10 +97,17 @@ def test_the_example_works_in_a_new_module(locate, cluster, postgres, tmp_path):
             list(threads.map(send, ["10"] * 10))
         with pytest.raises(RuntimeError, match="account_balance_check"):
             send("5000")
-        with subprocess.Popen([folder / "bank", "receive"], env=os.environ | settings) as receiver:
+        # This is pgx's default on up to four CPUs.
+        environment = os.environ | settings | {"DATABASE_URL": f"{postgres.url}&pool_max_conns=4"}
+        log = tmp_path / "receiver.log"
+        with (
+            log.open("w") as stderr,
+            subprocess.Popen([folder / "bank", "receive"], env=environment, stderr=stderr) as receiver,
+        ):
             try:
                 balances = "SELECT balance FROM account ORDER BY id DESC"
                 wait_for("the credit", lambda: db.execute(balances).fetchall() == [(900,), (1100,)])
             finally:
                 receiver.terminate()
         assert receiver.returncode == 0
+        assert "the pool is too small" not in log.read_text("utf-8")
