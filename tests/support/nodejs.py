@@ -1,9 +1,5 @@
 """Builds the Node.js package and the programs that test it."""
 
-import shutil
-from pathlib import Path
-
-from tests.support import newest
 from tests.support.programs import program_path
 from tests.support.toolchains import GO_LIBRARY, OFFLINE_PRISMA, ROOT, exclusive, install_npm, run
 
@@ -31,23 +27,4 @@ def build() -> None:
 def program(name: str) -> list[str]:
     """Return the command of a program in clients/node/test."""
     build()
-    package = _copy_with_newest() if newest.IS_ON else PACKAGE
-    return [program_path("node"), str(package / "build" / f"{name}.js")]
-
-
-def _copy_with_newest() -> Path:
-    """Return a copy of the compiled package and test programs that has the newest frameworks."""
-    copy = newest.NPM_PACKAGE
-    stamp = copy / "done"
-    with exclusive("node"):
-        if not stamp.exists() or any(
-            path.stat().st_mtime > stamp.stat().st_mtime for path in (_BUILT, newest.PINS_FILE)
-        ):
-            for folder in ("build", "dist"):
-                shutil.copytree(PACKAGE / folder, copy / folder, dirs_exist_ok=True)
-            for name in ("package.json", "package-lock.json"):
-                shutil.copy(PACKAGE / name, copy)
-            wanted = [f"{name}@{version}" for name, version in newest.PINS["npm"].items()]
-            run(copy, "npm", "install", "--save-dev", "--ignore-scripts", "--no-audit", "--no-fund", *wanted)
-            stamp.touch()
-    return copy
+    return [program_path("node"), str(PACKAGE / "build" / f"{name}.js")]

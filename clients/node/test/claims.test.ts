@@ -37,7 +37,7 @@ async function expectStale(service: Service): Promise<void> {
   assert.match(service.logs.join(), STALE);
 }
 
-for (const stack of IS_POSTGRES ? [...STACKS, "postgresJs3"] : STACKS) {
+for (const stack of IS_POSTGRES ? [...STACKS, "postgresJs", "postgresJs3"] : STACKS) {
   test(`a handler takes few round trips through ${stack}, and obeys the watermark`, async (t) => {
     const service = await Service.start(t, stack);
     const query = t.mock.method(service.stack.adapter, "query");

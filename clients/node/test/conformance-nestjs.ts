@@ -11,12 +11,9 @@ export async function createApplication(
   resourceMs: number,
   register: (tally: Tally) => void,
 ) {
-  let injected = (_: Tally) => {};
-  const client = new Promise<Tally>((resolve) => {
-    injected = resolve;
-  });
+  const client = Promise.withResolvers<Tally>();
   const useFactory = (tally: Tally) => {
-    injected(tally);
+    client.resolve(tally);
     return {
       onModuleInit: () => register(tally),
       onApplicationBootstrap: () => setTimeout(resourceMs).then(() => emit("resource", { open: true })),
@@ -26,5 +23,5 @@ export async function createApplication(
   const imports = [TallyModule.forRootAsync({ useFactory: () => options })];
   const providers = [{ provide: "resource", inject: [Tally], useFactory }];
   const app = NestFactory.createApplicationContext({ module: class App {}, imports, providers }, { logger: false });
-  return { tally: await client, start: () => app, close: async () => (await app).close() };
+  return { tally: await client.promise, start: () => app, close: async () => (await app).close() };
 }

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { type TestContext, test } from "node:test";
 import { trace } from "@opentelemetry/api";
-import type { ReadableSpan } from "@opentelemetry/sdk-trace-node";
+import type { ReadableSpan } from "@opentelemetry/sdk-trace";
 import { type Adapter, type Message, noDatabase, Postpone, Reject, RetryLater, Tally, type Topic } from "tallymq";
 import { STACKS } from "./stacks.js";
 import { latch, NODES, Service, SLEEP, waitFor } from "./support.js";
@@ -120,10 +120,10 @@ test("a long integer is not rounded, and can be published again", async (t) => {
   });
   tally.handle("copies", ({ body }) => bodies.push(body.toString()));
   const json =
-    '{"id":1876543210987654321,"others":[-9007199254740993,9007199254740991,0.1,1e+300,"1876543210987654321"]}';
+    '{"to":"李雷","id":1876543210987654321,"others":[-9007199254740993,9007199254740991,0.1,1e+300,"1876543210987654321"]}';
   await tally.testing().deliver(name, Buffer.from(json));
   const others = [-9007199254740993n, 9007199254740991, 0.1, 1e300, "1876543210987654321"];
-  assert.deepEqual(received, { id: 1876543210987654321n, others });
+  assert.deepEqual(received, { to: "李雷", id: 1876543210987654321n, others });
   assert.deepEqual(bodies, [json]);
 });
 

@@ -1,5 +1,6 @@
 // Each driver and ORM as an application sets it up. They are loaded on demand, because all of them take a second.
 import assert from "node:assert/strict";
+import type { Sql } from "postgres";
 import {
   type Adapter,
   drizzleAdapter,
@@ -13,13 +14,13 @@ import {
   typeormAdapter,
 } from "tallymq";
 
-/** Prisma 8 needs a newer Node.js, so it has its own project. This is the path of that project's module. */
+/** Prisma 8 has its own project, so that building the package installs one Prisma. This is the path of its module. */
 export const PRISMA_8 = process.env.TEST_PRISMA_8;
 export const STACKS = PRISMA_8
   ? ["prisma8"]
   : ["driver", "drizzle", "knex", "kysely", "prisma", "sequelize", "typeorm"];
 /** Further set-ups on PostgreSQL, each with a fault that its adapter must cover. */
-export const VARIANTS = PRISMA_8 ? [] : ["drizzleWithoutOnClient", "postgresJs3", "oldKysely"];
+export const VARIANTS = PRISMA_8 ? [] : ["drizzleWithoutOnClient", "postgresJs", "postgresJs3", "oldKysely"];
 
 /** `Tx` is hidden, so that one test serves all. */
 export interface Stack {
@@ -33,7 +34,7 @@ export interface Stack {
 
 /** Takes a URL that begins with `postgresql:` or `mysql:`. */
 export function open(name: string, url: string, poolSize = 10): Promise<Stack> {
-  const variants = { drizzleWithoutOnClient, postgresJs3, oldKysely };
+  const variants = { drizzleWithoutOnClient, postgresJs, postgresJs3, oldKysely };
   const opener = { driver, drizzle, knex, kysely, prisma, prisma8, sequelize, typeorm, ...variants }[name];
   if (!opener) throw new Error(`There is no stack ${name}.`);
   return opener(url, poolSize);
@@ -49,7 +50,7 @@ function stackOf<Tx>(adapter: Adapter<Tx>, pool: unknown, close: () => Promise<u
   return { adapter, pool, close };
 }
 
-/** Only Prisma 8 needs the declared columns, and only the soak runs it. So the usual tests check them here. */
+/** Only Prisma 8 needs the declared columns, and CI runs few suites on it. So the other tests check them here. */
 function checkingColumns<Tx>(adapter: Adapter<Tx>): Adapter<Tx> {
   return {
     ...adapter,
@@ -105,11 +106,19 @@ async function drizzleWithoutOnClient(url: string, size: number): Promise<Stack>
   return { ...stackOf(drizzleAdapter(db, sql), db, () => db.$client.end()), nest };
 }
 
-async function postgresJs3(url: string, max: number): Promise<Stack> {
+function postgresJs(url: string, size: number): Promise<Stack> {
+  return drizzleOnPostgresJs("postgres", url, size);
+}
+
+function postgresJs3(url: string, size: number): Promise<Stack> {
+  return drizzleOnPostgresJs("postgres-3", url, size);
+}
+
+async function drizzleOnPostgresJs(packageName: string, url: string, max: number): Promise<Stack> {
   const { sql } = await import("drizzle-orm");
-  const db = (await import("drizzle-orm/postgres-js")).drizzle({
-    connection: { url, max, prepare: false, backoff: () => 0 },
-  });
+  const { default: postgres } = await import(packageName);
+  const client: Sql = postgres(url, { max, prepare: false, backoff: () => 0 });
+  const db = (await import("drizzle-orm/postgres-js")).drizzle({ client });
   return { ...stackOf(drizzleAdapter(db, sql), db, () => db.$client.end({ timeout: 0 })), nest };
 }
 

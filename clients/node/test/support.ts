@@ -117,9 +117,6 @@ export class Service {
 
 /** Returns a promise and the function that resolves it. */
 export function latch(): [Promise<void>, () => void] {
-  let open = () => {};
-  const opened = new Promise<void>((resolve) => {
-    open = resolve;
-  });
-  return [opened, open];
+  const { promise, resolve } = Promise.withResolvers<void>();
+  return [promise, resolve];
 }

@@ -13,5 +13,5 @@ def block_with(text):
 
 
 def compile_typescript(folder, *sources):
-    options = ("--strict", "--skipLibCheck", "--module", "nodenext", "--target", "es2022", "--types", "node")
+    options = ("--strict", "--skipLibCheck", "--module", "nodenext", "--target", "es2026", "--types", "node")
     return toolchains.run(folder, "node", str(nodejs.PACKAGE / "node_modules/.bin/tsc"), *options, *sources)

@@ -10,7 +10,7 @@ SLOW_SUITES = ["blocks"]
 def suites_for(server) -> list[str]:
     common = ["adapters", "batches", "blocks", "claims", "client", "managed", "mistakes", "production"]
     common += ["flushes", "renames"]
-    return [*common, "lifecycle", "nestjs", "nodes"] if isinstance(server, Postgres) else common
+    return [*common, "lifecycle", "nestjs", "nestjs-esm", "nodes"] if isinstance(server, Postgres) else common
 
 
 def addresses_of(cluster, server) -> dict[str, str]:

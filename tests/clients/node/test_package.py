@@ -57,18 +57,36 @@ def test_a_slow_suite(name, database, tmp_path):
         assert_node_tests_pass(name, cluster, server)
 
 
-@pytest.mark.soak
-@pytest.mark.needs_npm
-@pytest.mark.needs_postgres
-@pytest.mark.parametrize("release", ["8.4.7", "9.4.3", "10.4.22", "12.8.0"])
-def test_the_start_and_the_stop_on_further_versions_of_nest(release, cluster, tmp_path):
+def install_with_nest(project, release, *others):
+    """Make a project of the compiled tests, the packed package, a release of NestJS and other packages."""
     nodejs.build()
-    project = tmp_path / "project"
     shutil.copytree(nodejs.PACKAGE / "build", project, ignore=shutil.ignore_patterns("generated"))
     (project / "package.json").write_text("{}", "utf-8")
     packed = toolchains.run(nodejs.PACKAGE, "npm", "pack", "--ignore-scripts", f"--pack-destination={project}").strip()
     nest = [f"@nestjs/{name}@{release}" for name in ("common", "core", "testing")]
-    toolchains.run(project, "npm", "install", "--ignore-scripts", "--no-audit", f"./{packed}", "pg@8", *nest)
+    toolchains.run(project, "npm", "install", "--ignore-scripts", "--no-audit", f"./{packed}", "pg@8", *nest, *others)
+
+
+@pytest.mark.needs_npm
+@pytest.mark.needs_postgres
+def test_the_module_on_nest_11_with_the_older_transaction_libraries(cluster, tmp_path):
+    pinned = json.loads((nodejs.PACKAGE / "package.json").read_text("utf-8"))["devDependencies"]
+    names = ("@nestjs-cls/transactional-adapter-typeorm", "drizzle-orm", "knex", "typeorm")
+    older = ("@nestjs-cls/transactional@3.3.0", "nestjs-cls@6.3.1", "typeorm-transactional@0.5.0")
+    project = tmp_path / "project"
+    install_with_nest(project, "11.2.16", *older, *(f"{name}@{pinned[name]}" for name in names))
+    with Postgres() as server:
+        variables = addresses_of(cluster, server)
+        assert "# fail 0" in toolchains.run(project, "node", "--test-reporter=tap", "nestjs.test.js", **variables)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_npm
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("release", ["8.4.7", "9.4.3", "10.4.22", "11.2.16"])
+def test_the_start_and_the_stop_on_further_versions_of_nest(release, cluster, tmp_path):
+    project = tmp_path / "project"
+    install_with_nest(project, release)
     with Postgres() as server:
         variables = {"TEST_NEST": release.partition(".")[0], **addresses_of(cluster, server)}
         assert "# fail 0" in toolchains.run(project, "node", "--test-reporter=tap", "lifecycle.test.js", **variables)

@@ -22,13 +22,11 @@ export class UploadWindow {
       this.#unansweredBytes += bytes;
       return true;
     }
-    let admit = () => {};
-    const admitted = new Promise<void>((resolve) => {
-      admit = () => {
-        this.#unansweredBytes += bytes;
-        resolve();
-      };
-    });
+    const { promise: admitted, resolve } = Promise.withResolvers<void>();
+    const admit = () => {
+      this.#unansweredBytes += bytes;
+      resolve();
+    };
     this.#waiting.add(admit);
     await within(deadline - now(), admitted);
     return !this.#waiting.delete(admit);

@@ -25,14 +25,12 @@ export function sleep(ms: number, signal: AbortSignal): Promise<boolean> {
  * @param detached - once it aborts, the wait no longer keeps the process alive
  */
 export async function within<T>(ms: number, promise: Promise<T>, detached?: AbortSignal): Promise<T | undefined> {
-  let timer: NodeJS.Timeout | undefined;
-  const expired = new Promise<undefined>((resolve) => {
-    timer = setTimeout(() => resolve(undefined), Math.max(0, ms));
-  });
-  const detach = () => timer?.unref();
+  const expired = Promise.withResolvers<undefined>();
+  const timer = setTimeout(() => expired.resolve(undefined), Math.max(0, ms));
+  const detach = () => timer.unref();
   detached?.addEventListener("abort", detach);
   try {
-    return await Promise.race([promise, expired]);
+    return await Promise.race([promise, expired.promise]);
   } finally {
     detached?.removeEventListener("abort", detach);
     clearTimeout(timer);
@@ -61,10 +59,8 @@ export class Condition {
   /** Waits until the test passes, or for at most the time. The state may change again before the caller resumes. */
   async until(test: () => boolean, timeoutMs?: number): Promise<void> {
     if (test()) return;
-    let wake = () => {};
-    const passed = new Promise<void>((resolve) => {
-      wake = () => test() && resolve();
-    });
+    const { promise: passed, resolve } = Promise.withResolvers<void>();
+    const wake = () => test() && resolve();
     this.#waiters.add(wake);
     await (timeoutMs === undefined ? passed : within(timeoutMs, passed));
     this.#waiters.delete(wake);

@@ -74,10 +74,9 @@ export class Backlog {
     const superseded = messages.flatMap((message) => this.#remove(this.#keyOf(message)));
     for (const message of messages) {
       const key = this.#keyOf(message);
-      const run = this.#waiting.get(key) ?? [];
+      const run = this.#waiting.getOrInsert(key, []);
       if (run.length > 0) this.#followers.set(message, now());
       run.push(message);
-      this.#waiting.set(key, run);
       this.#waitingCount++;
       this.#waitingBytes += message.body.length;
     }

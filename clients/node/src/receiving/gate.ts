@@ -66,6 +66,6 @@ export class Gate {
   }
 
   #isExcluded({ isSuspect }: Entrant): boolean {
-    return [...this.#running].some(([other, slowAt]) => (isSuspect || other.isSuspect) && slowAt > now());
+    return this.#running.entries().some(([other, slowAt]) => (isSuspect || other.isSuspect) && slowAt > now());
   }
 }

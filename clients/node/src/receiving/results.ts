@@ -10,7 +10,7 @@ import { check } from "../common/settings.js";
  */
 export async function finishResult(result: unknown): Promise<void> {
   // Otherwise `return` in place of `throw` would commit the work in silence.
-  if (result instanceof Error || types.isNativeError(result)) throw result;
+  if (result instanceof Error || Error.isError(result)) throw result;
   let parts: unknown[] = Array.isArray(result) ? result : [result];
   if (parts.some((part) => has(part, "then"))) parts = await Promise.all(parts);
   for (const part of parts) {

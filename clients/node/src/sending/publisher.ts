@@ -103,7 +103,7 @@ export class Publisher<Tx> {
   async #publish(tx: Tx, encoding: () => Outgoing[], signal?: AbortSignal): Promise<Failure | undefined> {
     if (Object(tx) !== tx) return { error: new TallyError(NEEDS_TRANSACTION), isDoomed: false, isStray: true };
     // The payload is encoded now, because the caller may change it while the publish waits.
-    const messages = new Promise<Outgoing[]>((resolve) => resolve(encoding()));
+    const messages = Promise.try(encoding);
     messages.catch(() => {}); // It is awaited once there is a transaction to fail.
     let failure: Failure | undefined;
     try {

@@ -123,7 +123,7 @@ export class Watcher {
       const isAskedAgain = each.askedAt !== undefined && each.askedAt >= began;
       if (!isAskedAgain) each.dueAt = began + Math.min(began - each.since, LOOK_PAUSE_MS_MAX);
     }
-    this.#nextDueAt = [...this.#watched.values()].reduce((first, { dueAt }) => Math.min(first, dueAt), Infinity);
+    this.#nextDueAt = this.#watched.values().reduce((first, { dueAt }) => Math.min(first, dueAt), Infinity);
     return due.length;
   }
 

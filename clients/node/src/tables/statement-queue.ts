@@ -25,9 +25,7 @@ export class StatementQueue {
   readonly #others: (() => void)[] = [];
 
   static of(connection: object): StatementQueue {
-    const queue = queues.get(connection) ?? new StatementQueue();
-    queues.set(connection, queue);
-    return queue;
+    return queues.getOrInsertComputed(connection, () => new StatementQueue());
   }
 
   /** Sends a statement at once if the connection is free, and otherwise in its turn. */
