@@ -97,17 +97,29 @@ def test_the_example_works_in_a_new_module(locate, cluster, postgres, tmp_path):
             list(threads.map(send, ["10"] * 10))
         with pytest.raises(RuntimeError, match="account_balance_check"):
             send("5000")
-        # This is pgx's default on up to four CPUs.
-        environment = os.environ | settings | {"DATABASE_URL": f"{postgres.url}&pool_max_conns=4"}
-        log = tmp_path / "receiver.log"
-        with (
-            log.open("w") as stderr,
-            subprocess.Popen([folder / "bank", "receive"], env=environment, stderr=stderr) as receiver,
-        ):
+        with subprocess.Popen([folder / "bank", "receive"], env=os.environ | settings) as receiver:
             try:
                 balances = "SELECT balance FROM account ORDER BY id DESC"
                 wait_for("the credit", lambda: db.execute(balances).fetchall() == [(900,), (1100,)])
             finally:
                 receiver.terminate()
         assert receiver.returncode == 0
-        assert "the pool is too small" not in log.read_text("utf-8")
+
+
+@pytest.mark.needs_postgres
+def test_the_example_has_enough_connections_for_its_workers(cluster, postgres, tmp_path):
+    bank = str(tmp_path / "bank")
+    go(EXAMPLES / "go", "build", "-o", bank)
+    # Four connections are pgx's default on up to four CPUs.
+    settings = {"TALLYMQ_SERVER": cluster.nodes[0].client_address, "DATABASE_URL": f"{postgres.url}&pool_max_conns=4"}
+    log = tmp_path / "receiver.log"
+    with postgres.connect() as db, log.open("w") as stderr:
+        db.execute("DROP TABLE IF EXISTS account; " + (EXAMPLES / "accounts.sql").read_text("utf-8"))
+        run(tmp_path, bank, "send", "lilei", "hanmeimei", "10", **settings)
+        with subprocess.Popen([bank, "receive"], env=os.environ | settings, stderr=stderr) as receiver:
+            try:
+                balances = "SELECT balance FROM account ORDER BY id DESC"
+                wait_for("the credit", lambda: db.execute(balances).fetchall() == [(990,), (1010,)])
+            finally:
+                receiver.terminate()
+    assert "the pool is too small" not in log.read_text("utf-8")
