@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import Any
 
 from msgspec.structs import asdict, replace
 
@@ -72,7 +73,7 @@ def request_of(message: pb.ResetGroupRequest) -> ResetRequest:
     """Decode a request."""
     given = {field.name: value for field, value in message.ListFields()}
     given["planned_offsets"] = tuple(message.planned_offsets)
-    return ResetRequest(**dict(given, group=message.group, topic=message.topic))
+    return ResetRequest(**dict[str, Any](given, group=message.group, topic=message.topic))
 
 
 def check_reset(request: ResetRequest, now_ms: int) -> None:

@@ -214,7 +214,7 @@ def test_a_result_without_figures_of_the_nodes_is_taken_for_their_limit(with_ben
         (b"RUN  PER SECOND", "malformed"),
         (b"\xff", "is not UTF-8"),
         ("{}".encode("utf-16-le"), "is not UTF-8"),
-        (b'{"runs":' + b"[" * 100_000, "recursion"),
+        (b'{"runs":' + b"[" * 1_000_000, "not a usable result"),
         ([], "Expected `object`"),
         ({"error": {}}, "kind"),
         (BENCH | {"operations_per_s": 0}, "operations_per_s"),

@@ -108,7 +108,7 @@ def test_tls_files_are_saved_by_absolute_path(
         (b'{"contexts": {"a": {"server": "a"}, "a": {"server": "b"}}}', "'a' occurs twice"),
         (b'{"contexts": []}', "Expected `object`"),
         (b"\xff\x00\xfe", "cannot be used"),
-        pytest.param(b"[" * 100_000, "recursion", id="nested"),
+        pytest.param(b"[" * 1_000_000, "cannot be used", id="nested"),
         pytest.param(b"{}" + b" " * 2**20, "larger than 1.0 MiB", id="large"),
     ],
 )

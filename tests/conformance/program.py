@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from tests.support.waiting import DEADLINE_S, Found, wait_for
+from tests.support.waiting import DEADLINE_S, wait_for
 
 Event = dict[str, Any]
 POLL_S = 0.01
@@ -116,7 +116,7 @@ class Program:
     def expect(self, **fields: object) -> Event:
         return self.wait_for(json.dumps(fields), lambda: self.take(**fields))
 
-    def wait_for(
+    def wait_for[Found](
         self, what: str, look: Callable[[], Found | None], pause_s: float = POLL_S, timeout_s: float = DEADLINE_S
     ) -> Found:
         """Return the first truthy result of `look`. Raises TimeoutError, or ProgramError if waiting is pointless."""
