@@ -43,15 +43,6 @@ def programs_path(boot: str) -> str:
     return f"{target}/classes:{target}/dependency/*"
 
 
-def spring_path(boot: str) -> str:
-    """Return only Spring's jars, for a version of Spring Boot whose JUnit is too old for the test programs."""
-    install_library()
-    target = PROGRAMS / "target" / boot
-    options = (f"-Dboot.version={boot}", "-DincludeGroupIds=org.springframework", "-P!r2dbc")
-    _build(PROGRAMS, target / "done", [], *options, "dependency:copy-dependencies")
-    return f"{target}/dependency/*"
-
-
 def driver_path(version: str) -> str:
     """Return the jar of a version of PostgreSQL's driver."""
     target = PROGRAMS / "target" / f"postgresql-{version}"

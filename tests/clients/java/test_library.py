@@ -125,12 +125,6 @@ def test_autosave_works_with_a_driver_that_releases_the_librarys_savepoints(clus
 
 
 @pytest.mark.soak
-def test_aspects_work_before_spring_had_savepoint_callbacks(cluster):
-    with Postgres() as server:
-        assert_junit_passes(java.BOOT_3, "Aspect", cluster, server, more_classes=java.spring_path("3.3.13"))
-
-
-@pytest.mark.soak
 def test_tls_and_tokens(tmp_path):
     with Cluster.create(tmp_path, operator="operator") as secure, Postgres() as server:
         secure.start()

@@ -51,6 +51,10 @@
       <artifactId>spring-orm</artifactId>
     </dependency>
     <dependency>
+      <groupId>org.springframework</groupId>
+      <artifactId>spring-r2dbc</artifactId>
+    </dependency>
+    <dependency>
       <groupId>org.springframework.data</groupId>
       <artifactId>spring-data-jpa</artifactId>
     </dependency>
@@ -167,20 +171,4 @@
       </plugin>
     </plugins>
   </build>
-
-  <profiles>
-    <!-- Only the starter's tests need it, so it is left out when an older Spring is fetched for the aspects' tests. -->
-    <profile>
-      <id>r2dbc</id>
-      <activation>
-        <activeByDefault>true</activeByDefault>
-      </activation>
-      <dependencies>
-        <dependency>
-          <groupId>org.springframework</groupId>
-          <artifactId>spring-r2dbc</artifactId>
-        </dependency>
-      </dependencies>
-    </profile>
-  </profiles>
 </project>

@@ -10,15 +10,11 @@ import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;
-import org.springframework.util.ClassUtils;
 import tallymq.TallyException;
 import tallymq.internal.common.Transaction;
 
 /** A savepoint that also takes back entities, publishes and callbacks. Spring's own do not work under Hibernate. */
 final class Checkpoint {
-    private static final boolean HAS_SAVEPOINT_CALLBACKS =
-            ClassUtils.hasMethod(TransactionSynchronization.class, "savepoint", Object.class);
-
     private final TransactionStatus status;
     private final Connection connection;
     private final Savepoint savepoint;
@@ -44,13 +40,7 @@ final class Checkpoint {
         savepoint = connection.setSavepoint();
         restoreDerivations = transaction.saveDerivations();
         callbacks = TransactionSynchronizationManager.getSynchronizations();
-        for (TransactionSynchronization callback : callbacks) {
-            if (callback instanceof SavepointListener own) {
-                own.savepoint(savepoint);
-            } else if (HAS_SAVEPOINT_CALLBACKS) {
-                callback.savepoint(savepoint);
-            }
-        }
+        callbacks.forEach(callback -> callback.savepoint(savepoint));
     }
 
     /** Throws a TallyException if only a whole rollback can undo the work. */
@@ -61,13 +51,7 @@ final class Checkpoint {
         // For newer callbacks, such as transactional events, this is the rollback of their whole transaction.
         List<TransactionSynchronization> newer = removeNewerCallbacks();
         newer.forEach(TransactionSynchronization::beforeCompletion);
-        for (TransactionSynchronization callback : callbacks) {
-            if (callback instanceof SavepointListener own) {
-                own.savepointRollback(savepoint);
-            } else if (HAS_SAVEPOINT_CALLBACKS) {
-                callback.savepointRollback(savepoint);
-            }
-        }
+        callbacks.forEach(callback -> callback.savepointRollback(savepoint));
         connection.rollback(savepoint);
         restoreDerivations.run();
         restoreEntities.run();

@@ -25,7 +25,7 @@ import tallymq.internal.common.Transaction;
 import tallymq.internal.tables.SqlErrors;
 
 /** One Spring transaction. As a synchronization, it is suspended and resumed with that transaction. */
-final class OpenTransaction implements TransactionSynchronization, SavepointListener, PriorityOrdered {
+final class OpenTransaction implements TransactionSynchronization, PriorityOrdered {
     /** The packages from which a JPA provider calls entity listeners. */
     private static final List<String> PROVIDER_PACKAGES = List.of(
             "org.hibernate.action.",

@@ -252,7 +252,7 @@ public final class TestTally implements Tally {
     }
 
     /** The messages of one transaction. */
-    private final class Pending implements TransactionSynchronization, SavepointListener {
+    private final class Pending implements TransactionSynchronization {
         final List<Message> messages = new ArrayList<>();
         private final Map<Object, Integer> countsBySavepoint = new HashMap<>();
 
