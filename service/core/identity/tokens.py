@@ -112,7 +112,7 @@ class Tokens:
             try:
                 return jwt.decode(
                     token,
-                    key.key,
+                    jwt.Key.load(key.key, header["alg"]),
                     algorithms=key.algorithms,
                     options={"require": ["exp", "sub"]},
                     audience=self._audience,

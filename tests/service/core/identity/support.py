@@ -72,7 +72,7 @@ class Issuer:
         return {name: value for name, value in (usual | changed).items() if value is not None}
 
     def token(self, **changed) -> str:
-        return jwt.encode(self.claims(**changed), self.key, self.algorithm, headers={"kid": self.key_id})
+        return jwt.encode(self.claims(**changed), jwt.Key.load(self.key, self.algorithm), headers={"kid": self.key_id})
 
 
 def jwks(*issuers: Issuer) -> str:

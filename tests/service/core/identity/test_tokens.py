@@ -75,7 +75,7 @@ async def test_a_token_is_rejected_with_the_reason(file):
         (Issuer().token(), "not signed"),
         (f"{header}.{ISSUER.token(sub='root').split('.')[1]}.{signature}", "not signed"),
         (jwt.encode(ISSUER.claims(), None, "none"), "not signed"),
-        (jwt.encode(ISSUER.claims(), ISSUER.jwk["x"], "HS256", headers={"kid": "first"}), "not signed"),
+        (jwt.encode(ISSUER.claims(), jwt.Key.from_secret(ISSUER.jwk["x"]), headers={"kid": "first"}), "not signed"),
     ]
     async with verifying(jwt_keys=file) as name_of:
         assert await name_of(ISSUER.token(aud=["other", "tallymq"], iat=now + 30, exp=10**30)) == "jwt:billing"
