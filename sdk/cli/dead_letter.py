@@ -229,7 +229,7 @@ class _Removal:
         self._warn(is_plan=self.dry_run)
         found = {each for walk in self._walks for each in walk.found_ids}
         if missing := [each for each in dict.fromkeys(self.ids) if each not in found]:
-            unknown = _not_found(self.group, self.topic, missing)
+            unknown = _not_found(self.group, self.topic, missing, self.reason)
             raise replace(unknown, exit=Exit.PARTLY_DONE, definite=None) if count else unknown
         if left_out and not (self.skip_overtaken or self.dry_run):
             hint = "If they add something, repeat with --include-overtaken. If they replace a state, delete them."
@@ -286,6 +286,7 @@ class _Removal:
         return f"At least {self._count:,} were {self._done}. To continue, repeat the command{resume}"
 
 
-def _not_found(group: str, topic: str, ids: list[bytes]) -> Failure:
+def _not_found(group: str, topic: str, ids: list[bytes], reason: str | None = None) -> Failure:
     listed = ", ".join(each.hex() for each in ids)
-    return Failure(Exit.NOT_FOUND, f"{group} has no dead letter {listed} on {topic}.", definite=True)
+    condition = " that matches --reason" if reason else ""
+    return Failure(Exit.NOT_FOUND, f"{group} has no dead letter {listed} on {topic}{condition}.", definite=True)
