@@ -67,6 +67,7 @@ def install_with_nest(project, release, *others):
     toolchains.run(project, "npm", "install", "--ignore-scripts", "--no-audit", f"./{packed}", "pg@8", *nest, *others)
 
 
+@pytest.mark.soak
 @pytest.mark.needs_npm
 @pytest.mark.needs_postgres
 def test_the_module_on_nest_11_with_the_older_transaction_libraries(cluster, tmp_path):

@@ -17,11 +17,11 @@ from tests.support import nodejs, toolchains
 from tests.support.nodes import Cluster
 from tests.support.servers import Postgres
 
-pytestmark = [pytest.mark.needs_npm, pytest.mark.needs_postgres]
+pytestmark = [pytest.mark.soak, pytest.mark.needs_npm, pytest.mark.needs_postgres]
 
 PROJECT = Path(__file__).with_name("prisma8")
 CONNECT = str(PROJECT / "connect.ts")
-SOAK_SUITES = ["batches", "blocks", "claims", "flushes", "managed", "production", "renames"]
+SUITES = ["adapters", "batches", "blocks", "claims", "flushes", "managed", "prisma8", "production", "renames"]
 BANK_IMPORTS = """
 import { contract } from "./contract.js";
 """
@@ -45,21 +45,17 @@ def conformance_program():
     return ["env", f"TEST_PRISMA_8={CONNECT}", *nodejs.program("conformance"), "prisma8"]
 
 
-@pytest.mark.soak
 def test_it_conforms(tmp_path):
     assert_conforms(conformance_program(), tmp_path)
 
 
-@pytest.mark.soak
 def test_its_pool_survives_a_failover_and_a_connection_limit(tmp_path):
     rules = {"too-many-database-connections", "database-failover"}
     scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule in rules]
     assert_conforms(conformance_program(), tmp_path, scenarios=scenarios)
 
 
-@pytest.mark.parametrize(
-    "name", ["adapters", "prisma8", *(pytest.param(name, marks=pytest.mark.soak) for name in SOAK_SUITES)]
-)
+@pytest.mark.parametrize("name", SUITES)
 def test_a_suite_passes(name, tmp_path):
     with Cluster.create(tmp_path, node_count=1) as cluster, Postgres() as server:
         cluster.start()
@@ -87,7 +83,6 @@ def run_schema_command(command, server, folder):
     return json.loads(toolchains.run(folder, "node", str(PROJECT / "schema.ts"), server.url, command))
 
 
-@pytest.mark.soak
 def test_an_update_drops_the_tables_beside_the_models_only_with_consent(tmp_path):
     with Postgres() as server, server.connect() as db:
         for statement in schema.statements("postgresql"):
@@ -104,7 +99,6 @@ def test_an_update_drops_the_tables_beside_the_models_only_with_consent(tmp_path
         assert db.execute(OUR_RELATIONS).fetchall() == []
 
 
-@pytest.mark.soak
 def test_no_schema_command_sees_the_tables_in_their_own_schema(tmp_path):
     with Postgres() as server, server.connect() as db:
         db.execute(OWN_SCHEMA)
