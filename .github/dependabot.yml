@@ -27,6 +27,12 @@ updates:
       npm:
         patterns: ["*"]
         update-types: [minor, patch]
+    ignore:
+      # These test the older lines that users may have.
+      - dependency-name: "*prisma*"
+        update-types: ["version-update:semver-major"]
+      - dependency-name: kysely-0.27
+      - dependency-name: postgres-3
 
   # The core's jar contains gRPC, Netty and protobuf, so its users cannot update them.
   - package-ecosystem: maven

@@ -3,15 +3,12 @@
 import json
 import re
 
-from packaging.version import Version
-
 from tests.sdk.catalogue import oldest
 from tests.support import java
 from tests.support.newest import PINS
 from tests.support.paths import ROOT
 
-CONDA = PINS["conda-forge"]
-DEBIAN_12 = {"Java": "17", "PostgreSQL": "15", "MariaDB": "10.11", "SQLite": "3.40"}
+DEBIAN_12 = {"PostgreSQL": "15", "MariaDB": "10.11", "SQLite": "3.40"}
 """What .ci/provision finds or installs there."""
 NAMED_BY_MAJOR = {"Java", "NestJS", "Node.js", "PostgreSQL"}
 GO_MODULES = {"GORM": "gorm.io/gorm", "bun": "github.com/uptrace/bun", "sqlx": "github.com/jmoiron/sqlx"}
@@ -29,54 +26,52 @@ def find(name, pattern):
 
 
 def python_pins():
-    pins = {"Python": (find("pyproject.toml", 'requires-python = ">='), CONDA["python"])}
+    pins = {"Python": (find("pyproject.toml", 'requires-python = ">='), PINS["python"])}
     for name in ("Django", "SQLAlchemy"):
-        pins[name] = (oldest.versions()[name], PINS["pypi"][name])
+        pins[name] = (oldest.versions()[name], find("constraints.txt", f"^{name}=="))
     for name, package in PYPI_PACKAGES.items():
-        pins[name] = (find("constraints.txt", f"^{package}=="), PINS["pypi"][package])
+        pins[name] = (find("constraints.txt", f"^{package}=="),)
     return pins
 
 
 def go_pins():
-    pins = {"Go": (find("clients/go/go.mod", "^go "), PINS["go"]["go"])}
-    for name, module in GO_MODULES.items():
-        pins[name] = (find("clients/go/integration/go.mod", f"{module} v"), PINS["go"][module])
-    return pins
+    modules = {name: (find("clients/go/integration/go.mod", f"{module} v"),) for name, module in GO_MODULES.items()}
+    return {"Go": (find("clients/go/go.mod", "^go "),), **modules}
 
 
 def java_pins():
+    mybatis = find("tests/clients/java/programs/pom.xml", "<mybatis.version>")
     return {
-        "Java": (DEBIAN_12["Java"], CONDA["openjdk"]),
-        "Spring Boot": (java.BOOT_3, PINS["maven"]["boot"]),
-        "MyBatis": (find("tests/clients/java/programs/pom.xml", "<mybatis.version>"), PINS["maven"]["mybatis"]),
+        "Java": (find("clients/java/pom.xml", "<maven.compiler.release>"),),
+        "Spring Boot": (java.BOOT_3, java.BOOT_4),
+        "MyBatis": (java.BOOT_3_LIBRARIES["mybatis"], mybatis),
     }
 
 
 def nodejs_pins():
     usual = json.loads(read("clients/node/package.json"))["devDependencies"]
     return {
-        "Node.js": (find(".ci/install-node", "^oldest="), CONDA["nodejs"]),
-        "NestJS": (find("tests/clients/node/test_package.py", r'"release", \["'), PINS["npm"]["@nestjs/core"]),
-        "Kysely": (find("clients/node/package.json", "npm:kysely@"), PINS["npm"]["kysely"]),
+        "Node.js": (find("clients/node/package.json", '"node": ">='),),
+        "NestJS": (find("tests/clients/node/test_package.py", r'"release", \["'), usual["@nestjs/core"]),
+        "Kysely": (find("clients/node/package.json", "npm:kysely@"), usual["kysely"]),
         "Prisma": (usual["prisma"], find("tests/clients/node/prisma8/package.json", 'orm-postgres": "')),
-        **{name: (usual[package], PINS["npm"][package]) for name, package in NPM_PACKAGES.items()},
+        **{name: (usual[package],) for name, package in NPM_PACKAGES.items()},
     }
 
 
 def database_pins():
     return {
-        "PostgreSQL": (DEBIAN_12["PostgreSQL"], CONDA["postgresql"]),
-        "MySQL": (find("Makefile", "mysql-server="), CONDA["mysql-server"]),
-        "MariaDB": (DEBIAN_12["MariaDB"], DEBIAN_12["MariaDB"]),
-        "SQLite": (DEBIAN_12["SQLite"], CONDA["libsqlite"]),
+        "PostgreSQL": (DEBIAN_12["PostgreSQL"], PINS["postgresql"]),
+        "MySQL": (find("Makefile", "mysql-server="), PINS["mysql-server"]),
+        "MariaDB": (DEBIAN_12["MariaDB"],),
+        "SQLite": (DEBIAN_12["SQLite"], PINS["libsqlite"]),
     }
 
 
 def pins_by_row():
     """Return the oldest and the newest pin of everything that a row of the table names."""
-    node_pythons = (find("Makefile", "^PYTHON_VERSIONS := "), find("Makefile", "^PYTHON_VERSIONS := .* "))
     return {
-        "a node": {"Python": node_pythons},
+        "a node": {"Python": (find("Makefile", "^PYTHON_VERSION := "),)},
         "the Python client": python_pins(),
         "the Go library": go_pins(),
         "the Java library": java_pins(),
@@ -86,9 +81,9 @@ def pins_by_row():
 
 
 def entry(name, versions):
-    """Return a text such as "Go 1.25 to 1.27", or "bun 1.3" if both ends are alike."""
+    """Return a text such as "Django 5.2 to 6.1", or "bun 1.3" if both ends are alike."""
     parts = 1 if name in NAMED_BY_MAJOR else 2
-    first, last = (".".join(version.split(".")[:parts]) for version in versions)
+    first, last = (".".join(version.split(".")[:parts]) for version in (versions[0], versions[-1]))
     return f"{name} {first}" if first == last else f"{name} {first} to {last}"
 
 
@@ -99,9 +94,8 @@ def test_the_table_lists_exactly_the_pinned_versions():
     assert listed == {row: {entry(*each) for each in pins.items()} for row, pins in pins_by_row().items()}
 
 
-def test_no_usual_pin_has_overtaken_the_newest():
-    pins = [each for row in pins_by_row().values() for each in row.items()]
-    assert [name for name, (first, last) in pins if Version(first) > Version(last)] == []
+def test_make_and_version_managers_choose_the_same_python():
+    assert read(".python-version").strip() == find("Makefile", "^PYTHON_VERSION := ")
 
 
 def test_ci_runs_on_the_debian_whose_packages_the_table_lists():
