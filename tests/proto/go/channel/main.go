@@ -21,7 +21,7 @@ func main() {
 	addresses := os.Getenv("TALLYMQ_SERVER")
 	nodes := manual.NewBuilderWithScheme("nodes")
 	var state resolver.State
-	for _, address := range strings.Split(addresses, ",") {
+	for address := range strings.SplitSeq(addresses, ",") {
 		state.Addresses = append(state.Addresses, resolver.Address{Addr: address, ServerName: address})
 	}
 	nodes.InitialState(state)
