@@ -1,5 +1,5 @@
 # check-jsonschema checks this file, but Dependabot has not yet read it.
-# The lower bounds of the libraries are promises to their users, so routine updates must not raise them.
+# The ranges of the users' drivers and frameworks are promises, so routine updates must not narrow them.
 # The image is left out: its base follows its tag, and a newer Python needs wheels of rocksdict first.
 version: 2
 updates:
@@ -57,9 +57,10 @@ updates:
       - dependency-name: "io.opentelemetry:*"
         update-types: ["version-update:semver-major", "version-update:semver-minor"]
 
-  # Each version in go.mod is a lower bound, so these too get only security updates.
   - package-ecosystem: gomod
-    directories: [/clients/go, /clients/go/integration, /examples/go]
+    directories: [/clients/go, /clients/go/integration, /clients/go/tools, /examples/go]
     schedule:
       interval: monthly
-    open-pull-requests-limit: 0
+    groups:
+      go:
+        patterns: ["*"]

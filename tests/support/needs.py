@@ -50,7 +50,7 @@ def missing_mysql() -> str | None:
 
 
 def missing_go() -> str | None:
-    """Check for a Go that accepts the library's go.mod. Go 1.21 and later download the required version."""
+    """Check for a Go that accepts the library's go.mod."""
     go = find_program("go")
     if go is None:
         return "needs go"
