@@ -22,6 +22,7 @@ WITHOUT = {
     "tallymq.proto.broker_logic.dead_letters.letter_message",
     "tallymq.proto.broker_logic.overtaking._Queues.records",
     "tallymq.proto.broker_logic.reconciliation.Scanner._records",
+    "tallymq.proto.broker_logic.scanning.Arrivals._load",
     "tallymq.proto.broker_logic.scanning.Batches.matching",
     "tallymq.proto.broker_logic.search._matches",
     "tallymq.proto.broker_logic.trace.Tracer._match",

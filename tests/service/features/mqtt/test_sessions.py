@@ -181,7 +181,7 @@ async def test_devices_on_different_hosts_share_frames(world, monkeypatch):
     monkeypatch.setattr(world.core.forwarding, "publish", recording)
     sender, message = publisher.Publisher(world.core), Publication("t/a", b"", {})
     devices = [Principal(source=f"127.0.0.{number}") for number in range(1, 51)]
-    await asyncio.gather(*[sender.publish(each, "t", [message]) for each in devices])
+    await asyncio.gather(*[sender.publish(each, "t", 0, [message]) for each in devices])
     await asyncio.gather(*[sender.publish_once(each, "t", message, each.source) for each in devices])
     assert 0 < len(frames) < len(devices)
 
