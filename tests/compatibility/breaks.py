@@ -30,6 +30,7 @@ SURFACE = {
     "cli tallymq sink --expect-rows range": "`--expect-rows any`",
     "cli tallymq sink --reading choices": "`--reading 0.3` and `0.4` are now",
     "django tasks option atomic default": "Django's tasks must state `ATOMIC`",
+    "package Python 3 minor versions": "A node needs Python 3.14",
     "package extras": "The extra `memory` is gone",
     "python tallymq.AsyncTally()": "TCP timeout is 30 s",
     "python tallymq.Tally()": "TCP timeout is 30 s",

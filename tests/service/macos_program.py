@@ -34,6 +34,7 @@ def main():
     del errno.EREMOTEIO, errno.EUCLEAN
     del os.fdatasync, os.posix_fallocate, os.posix_fadvise, os.POSIX_FADV_DONTNEED, os.O_DIRECT
     del os.sched_getaffinity, os.pipe2, os.eventfd, os.pwritev, os.preadv
+    os.process_cpu_count = os.cpu_count
     del os.fsync  # macOS has it, but it is not durable there: any use is a fault.
     fcntl.F_FULLFSYNC, fcntl.F_NOCACHE, fcntl.fcntl, os.open = F_FULLFSYNC, F_NOCACHE, macos_fcntl, macos_open
     resource.getrlimit, resource.setrlimit = lambda _: (256, resource.RLIM_INFINITY), macos_setrlimit

@@ -116,10 +116,11 @@ def test_many_ids_take_one_walk_and_the_missing_ones_are_named(cluster, topic, b
         chosen = [word for each in ("ab" * 16, *ids[:8], ids[0]) for word in ("--id", each)]
         words = ("dead-letter", verb, topic, topic, *chosen, "--yes", "-o", "json")
         partly = bare_cli("--server", cluster.addresses, *words)
+        walk_count = len(walks)
         other = bare_cli("--server", cluster.addresses, *words[:4], "--id", ids[9], "--reason", "other", "--yes")
         left = tally.admin.list_dead_letters(topic, topic)
     assert "that matches --reason" in other.err
-    assert (partly.code, partly.data[done], len(walks)) == (7, 8, 1)
+    assert (partly.code, partly.data[done], walk_count) == (7, 8, 1)
     assert f"no dead letter {'ab' * 16} on" in partly.error["message"]
     assert sorted(each.message.id for each in left) == sorted(ids[8:])
 
