@@ -190,7 +190,7 @@ def test_commits_do_not_hurry_the_shipper_during_a_lasting_database_error(memory
 
     with (
         outbox_client(memory_broker, path, shutdown_timeout_s=0.1) as tally,
-        contextlib.closing(sqlite3.connect(path, 30)) as db,
+        contextlib.closing(sqlite3.connect(path, timeout=30)) as db,
     ):
         tally.start()
         db.execute("DROP TABLE tallymq_relay")
