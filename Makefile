@@ -297,7 +297,7 @@ lint: .venv/installed
 	@$(BIN)/ruff check $(OURS)
 
 imports: .venv/installed
-	@$(BIN)/lint-imports --config import-contracts.toml --no-cache
+	@$(BIN)/lint-imports import-contracts.toml --no-cache
 
 types: .venv/installed
 	@$(BIN)/mypy
