@@ -7,7 +7,6 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
-import django.conf
 import pytest
 
 import tallymq.django
@@ -107,11 +106,10 @@ def test_a_handler_and_the_callbacks_of_a_saga_run(bank, caplog):
     assert "cannot be evaluated" not in caplog.text
 
 
-def test_django_registers_a_handler():
+@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
+def test_django_registers_a_handler(django_bank):
     def handle(transfer: Transfer, message: Message): ...
 
-    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
-    django.conf.settings.configure(TALLYMQ={"URL": "memory://"}, DATABASES={"default": database})
     assert tallymq.django.consumer("orders", group="store", inbox=False)(handle) is handle
 
 
