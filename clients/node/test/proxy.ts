@@ -4,7 +4,7 @@ import type { TestContext } from "node:test";
 import { NODES } from "./support.js";
 
 /** Forwards connections to the first node while it is up. */
-export async function proxy(t: TestContext) {
+export async function proxy(t: TestContext, host = "127.0.0.1") {
   const sockets = new Set<Socket>();
   let isUp = true;
   let awaited: { text: string; act: (client: Socket) => void } | undefined;
@@ -21,7 +21,7 @@ export async function proxy(t: TestContext) {
       node.once("data", () => act(client)).resume();
     });
   }).unref();
-  await once(server.listen(0, "127.0.0.1"), "listening");
+  await once(server.listen(0, host), "listening");
   const setUp = (up: boolean) => {
     isUp = up;
     if (!up) for (const socket of sockets) socket.destroy();
@@ -35,5 +35,5 @@ export async function proxy(t: TestContext) {
     setUp(false);
     server.close();
   });
-  return { address: `127.0.0.1:${(server.address() as AddressInfo).port}`, setUp, replaceReply };
+  return { address: `${host}:${(server.address() as AddressInfo).port}`, setUp, replaceReply };
 }

@@ -3,6 +3,9 @@ import assert from "node:assert/strict";
 import dns from "node:dns/promises";
 import { readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
+import type { PeerCertificate } from "node:tls";
+import { checkServerName, serverNameOf } from "../dist/broker/server-names.js";
+import { proxy } from "./proxy.js";
 import { NODES, Service, waitFor } from "./support.js";
 
 const read = (name: string) => readFileSync(`${process.env.TEST_CERTIFICATES}/${name}`);
@@ -31,6 +34,19 @@ test("TLS verifies the name, and not the address that it resolves to", async (t)
   };
   await assert.doesNotReject(start("localhost"));
   await assert.rejects(start("other.test", 3_000), /check `nodes` and `tls`/);
+});
+
+test("TLS verifies an address against the certificate's addresses", async (t) => {
+  const start = async (host: string, timeoutMs?: number) => {
+    const nodes = [(await proxy(t, host)).address];
+    return Service.start(t, "driver", { nodes, tls, token: process.env.TEST_TOKEN, timeoutMs });
+  };
+  await assert.doesNotReject(start("127.0.0.1"));
+  await assert.rejects(start("127.0.0.2", 3_000), /127\.0\.0\.2 is not in the cert's list/);
+
+  const ofIpv6 = { subjectaltname: "IP Address:0:0:0:0:0:0:0:1", subject: {} } as PeerCertificate;
+  assert.equal(checkServerName(serverNameOf("::1"), ofIpv6), undefined);
+  assert.ok(checkServerName(serverNameOf("::2"), ofIpv6));
 });
 
 test("a function is asked again after its token is rejected", async (t) => {

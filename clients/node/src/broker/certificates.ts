@@ -6,6 +6,7 @@ import { describe, type Problems } from "../common/problems.js";
 import { check, type Settings } from "../common/settings.js";
 import { now } from "../common/time.js";
 import { TallyError } from "../errors.js";
+import { checkServerName } from "./server-names.js";
 
 type Tls = Exclude<Settings["tls"], boolean>;
 type Pems = Record<"ca" | "cert" | "key", Buffer | null>;
@@ -61,7 +62,7 @@ export class Certificates {
       const isPair = new X509Certificate(pems.cert).checkPrivateKey(createPrivateKey(pems.key));
       check(isPair, "`tls.certFile` does not match the key.");
     }
-    this.#credentials = credentials.createSsl(pems.ca, pems.key, pems.cert);
+    this.#credentials = credentials.createSsl(pems.ca, pems.key, pems.cert, { checkServerIdentity: checkServerName });
     this.#pems = pems;
     this.#validToMs = pems.cert ? Date.parse(new X509Certificate(pems.cert).validTo) : Infinity;
   }

@@ -1,6 +1,7 @@
 import { type ChannelCredentials, Client, connectivityState } from "@grpc/grpc-js";
 import { now } from "../common/time.js";
 import { type Address, hostOf } from "./addresses.js";
+import { serverNameOf } from "./server-names.js";
 
 const CHANNEL_OPTIONS = {
   "grpc.primary_user_agent": "tallymq-node",
@@ -39,9 +40,12 @@ export class Node {
   ) {
     const { name, target } = address;
     // A channel to one address of a name still presents that name, and verifies the certificate for it.
-    const naming = { "grpc.default_authority": name, "grpc.ssl_target_name_override": hostOf(name) };
-    const options = { ...CHANNEL_OPTIONS, "grpc.enable_http_proxy": Number(mayUseProxy) };
-    this.client = new Client(target, credentials, { ...options, ...(target.startsWith("ip") && naming) });
+    this.client = new Client(target, credentials, {
+      ...CHANNEL_OPTIONS,
+      "grpc.enable_http_proxy": Number(mayUseProxy),
+      "grpc.default_authority": name,
+      "grpc.ssl_target_name_override": serverNameOf(hostOf(name)),
+    });
     this.#watch();
   }
 
