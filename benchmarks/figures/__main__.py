@@ -1,6 +1,6 @@
 """`make figures`: measures the parts of docs/performance.md, saves them in one file, and prints the page's tables.
 
-It needs a quiet machine for about half an hour, root, PostgreSQL, Go, Node.js, and a JDK with Maven.
+It needs a quiet machine for up to 45 minutes, root, PostgreSQL, Go, Node.js, and a JDK with Maven.
 A part replaces only its own results in the file, so `--only` repeats one that failed or was disturbed.
 """
 
