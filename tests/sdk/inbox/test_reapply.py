@@ -109,7 +109,7 @@ def test_only_the_messages_before_the_bound_are_applied_again(tally, memory_brok
         memory_broker.advance(10)
         times.append(utc_time(memory_broker.now_ms() - 1_000))
         tally.publish("orders", number)
-    memory_broker.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)  # Otherwise the next steps of the clock would end its lease.
 
     def applied_again(**options):
         applied.clear()
