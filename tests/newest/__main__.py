@@ -3,7 +3,6 @@
 import os
 import shutil
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 from tests.support import newest
@@ -38,16 +37,17 @@ def create_python_environment(folder: Path) -> None:
     run(ROOT, sys.executable, *pip, "--no-compile", *client, *tools, PYTHONSAFEPATH="")
 
 
-def refresh(folder: Path, create: Callable[[Path], None], *inputs: Path) -> None:
-    """Fill a folder anew, unless neither the pins nor its other inputs have changed since."""
+def refresh_python_environment() -> None:
+    """Create it anew, unless none of its inputs has changed since."""
+    folder = newest.PYTHON.parents[1]
     stamp = folder / "done"
-    sources = (Path(__file__), newest.PINS_FILE, *inputs)
+    sources = (Path(__file__), newest.PINS_FILE, ROOT / "pyproject.toml", ROOT / "constraints.txt")
     if stamp.exists() and all(path.stat().st_mtime < stamp.stat().st_mtime for path in sources):
         return
     print(f"Creating {folder.relative_to(ROOT)}", flush=True)
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
-    create(folder)
+    create_python_environment(folder)
     stamp.touch()
 
 
@@ -56,7 +56,7 @@ def main() -> None:
         sys.exit(__doc__)
     with exclusive("newest"):
         install_programs()
-        refresh(newest.PYTHON.parents[1], create_python_environment, ROOT / "pyproject.toml", ROOT / "constraints.txt")
+        refresh_python_environment()
     os.environ["TEST_ON_NEWEST"] = "1"
     os.execvp(sys.argv[1], sys.argv[1:])
 
