@@ -17,7 +17,7 @@ _INSTALLED = LIBRARY / "target/done"
 
 
 def install_library() -> None:
-    inputs = [ROOT / "proto/broker.proto", *GO_LIBRARY.glob("internal/tables/schema/*")]
+    inputs = [ROOT / "proto/broker.proto", *GO_LIBRARY.glob("internal/tables/schema/*"), *LIBRARY.glob(".mvn/*")]
     _build(LIBRARY, _INSTALLED, inputs, "-Pchecks", "install")
 
 

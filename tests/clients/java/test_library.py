@@ -207,3 +207,10 @@ def test_the_jars_have_only_private_classes_and_describe_each_setting():
     for setting in settings:
         assert setting.get("description"), setting
         assert f"`{setting['name'].removeprefix('tallymq.')}`" in guide
+
+
+def test_a_later_build_cannot_overwrite_the_installed_jars():
+    java.install_library()
+    jars = list(java.LIBRARY.glob("*/target/tallymq-*.jar"))
+    assert jars
+    assert [jar.name for jar in jars if jar.stat().st_nlink > 1] == []
