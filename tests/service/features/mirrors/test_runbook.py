@@ -37,7 +37,7 @@ def sites(tmp_path, monkeypatch):
 def run(sites, capfd):
     def run_lines(text, *options):
         for line in text.replace("$PARIS", sites[0].addresses).replace("$TOKYO", sites[1].addresses).splitlines():
-            command, _, file = line.partition(" > ")
+            command, _, file = line.removeprefix("(umask 077; ").removesuffix(")").partition(" > ")
             with pytest.raises(SystemExit) as ended:
                 main([*shlex.split(command)[1:], "--timeout", "60s", *options])
             printed = capfd.readouterr()
