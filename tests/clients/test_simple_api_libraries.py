@@ -8,7 +8,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq.proto import broker_pb2_grpc
-from tests.compatibility.releases import VERSION_0_4, export
+from tests.compatibility.releases import VERSION_0_4, code_of
 from tests.conformance.broker import Broker, label_of
 from tests.conformance.database import DIALECTS, Database
 from tests.conformance.faults import Link
@@ -127,7 +127,7 @@ def test_concurrent_publishes_are_stored_once(rig):
 @pytest.mark.needs_release
 def test_a_server_that_would_ignore_the_database_is_refused(rig, tmp_path):
     with Cluster.create(tmp_path / "old", 1) as old:
-        old.nodes[0].environment = export(VERSION_0_4, tmp_path / "release")
+        old.nodes[0].environment = code_of(VERSION_0_4)
         old.start()
         old.create_topic("clicks")
         rig.start(topic="", node=old.addresses)

@@ -16,7 +16,7 @@ import pytest
 from tallymq import Tally
 from tallymq.cli.authority import Authority
 from tallymq.cli.program import main
-from tests.compatibility.releases import export, python_environment
+from tests.compatibility.releases import code_of, python_environment
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster, configuration
 from tests.support.operating import END_S, TOPIC, Joining, Operated, operating
@@ -179,7 +179,7 @@ def test_a_cluster_grows_under_load_while_a_drained_node_is_down(tmp_path):
 @pytest.mark.soak
 @pytest.mark.needs_release
 def test_three_nodes_grow_to_six_and_four_shards_to_twelve_under_load(tmp_path):
-    released = export(LATEST_RELEASE, tmp_path / "release")
+    released = code_of(LATEST_RELEASE)
     with (
         operating(tmp_path, balance_interval_ms=BALANCE_MS) as operated,
         running_gateways(operated.cluster) as (gateway,),

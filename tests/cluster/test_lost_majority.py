@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import Refused, Tally
-from tests.compatibility.releases import export, python_environment
+from tests.compatibility.releases import code_of, python_environment
 from tests.support.gateways import running_gateways
 from tests.support.machine import typed
 from tests.support.nodes import Cluster
@@ -83,7 +83,7 @@ class Ledger:
         self.db = stack.enter_context(closing(sqlite3.connect(database, timeout=END_S)))
         self.db.executescript(typed("tallymq migrate sqlite").stdout)
         self.db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE applied (number, token)")
-        released = python_environment(export(LATEST_RELEASE, operated.folder / "release"))
+        released = python_environment(code_of(LATEST_RELEASE))
         command = [sys.executable, Path(__file__).with_name("inbox_client.py"), url, database]
         stack.callback(stack.enter_context(subprocess.Popen(command, env=released, stdin=subprocess.PIPE)).kill)
         self.producer = stack.enter_context(Tally(url, group="shop", timeout_s=END_S))

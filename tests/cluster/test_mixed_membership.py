@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from tests.compatibility.releases import export, run_python
+from tests.compatibility.releases import code_of, run_python
 from tests.support.nodes import Cluster
 from tests.support.operating import END_S, Operated
 from tests.support.releases import LATEST_RELEASE
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.needs_release, pytest.mark.soak]
 
 @pytest.mark.parametrize("is_signer_upgraded", [True, False])
 def test_nodes_of_both_releases_join_a_mixed_cluster(tmp_path, is_signer_upgraded):
-    release = export(LATEST_RELEASE, tmp_path / "release")
+    release = code_of(LATEST_RELEASE)
     with Cluster.create(tmp_path, settings={"free_bytes_min": 0}, operator="han") as cluster:
         operated = Operated(tmp_path, cluster)
         old, upgraded, other = cluster.nodes

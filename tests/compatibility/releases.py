@@ -14,6 +14,7 @@ import pytest
 
 from tests.support.paths import ROOT
 from tests.support.releases import FIRST_RELEASE, RELEASES
+from tests.support.toolchains import exclusive
 
 RECORDINGS = Path(__file__).parent / "recordings"
 PROGRAM_S = 300
@@ -67,11 +68,26 @@ def export(commit: str, folder: Path) -> dict[str, str]:
     for package, source in sorted(project["tool"]["setuptools"]["package-dir"].items()):
         shutil.copytree(folder / source, folder.joinpath("site", *package.split(".")))
     _write_metadata(project["project"], folder / "site")
-    # Without a safe path, `python -m` finds the checkout's metadata first, and the release reports today's version.
-    code = {"PYTHONPATH": str(folder / "site"), "PYTHONSAFEPATH": "1", "PYTHONDONTWRITEBYTECODE": ""}
+    code = _code_in(folder)
     imported = run_python(code, "-c", "import tallymq; print(tallymq.__file__)")
     assert Path(imported.strip()).is_relative_to(folder), f"Python imports {imported} instead of {commit}"
     return code
+
+
+def code_of(release: str) -> dict[str, str]:
+    """Like `export`, but all tests share one copy in build/. Unpacking and compiling a release takes seconds."""
+    folder = ROOT / "build/releases" / release
+    with exclusive(f"release-{release}"):
+        if not (stamp := folder / "exported").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            export(release, folder)
+            stamp.touch()
+    return _code_in(folder)
+
+
+def _code_in(folder: Path) -> dict[str, str]:
+    # Without a safe path, `python -m` finds the checkout's metadata first, and the release reports today's version.
+    return {"PYTHONPATH": str(folder / "site"), "PYTHONSAFEPATH": "1", "PYTHONDONTWRITEBYTECODE": ""}
 
 
 def _write_metadata(project: dict, site: Path) -> None:

@@ -12,7 +12,7 @@ from tests.compatibility.cli import Cli
 from tests.compatibility.device import Device
 from tests.compatibility.directories import PHASES
 from tests.compatibility.http_client import Api
-from tests.compatibility.releases import export, recording_id, recordings, run_python
+from tests.compatibility.releases import code_of, recording_id, recordings, run_python
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE
 from tests.support.retention import SETTINGS, wait_for_retention
@@ -66,7 +66,7 @@ def test_years_later_a_backup_keeps_its_audit_log_request_ids_and_sessions(archi
 @pytest.mark.soak
 @pytest.mark.needs_release
 def test_the_last_release_runs_on_its_restored_backup_and_keeps_the_messages(tmp_path):
-    released = export(LATEST_RELEASE, tmp_path / "release")
+    released = code_of(LATEST_RELEASE)
     with Cluster.create(tmp_path, 1, SETTINGS | {"hold_upgrades": True}) as cluster:
         (node,) = cluster.nodes
         node.environment = released

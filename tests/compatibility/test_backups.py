@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import Tally
-from tests.compatibility.releases import export, run_python
+from tests.compatibility.releases import code_of, run_python
 from tests.service.features.backups.runbook import SMALL, restore
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE
@@ -28,7 +28,7 @@ def test_a_recorded_backup_is_restored(tmp_path, name):
 @pytest.mark.soak
 @pytest.mark.needs_release
 def test_the_last_release_reads_the_backup_that_the_current_client_takes_of_its_node(tmp_path):
-    released = export(LATEST_RELEASE, tmp_path / "release")
+    released = code_of(LATEST_RELEASE)
     with Cluster.create(tmp_path, 1, SMALL) as cluster:
         cluster.nodes[0].environment = released
         cluster.start()

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import Tally
-from tests.compatibility.releases import export, python_environment
+from tests.compatibility.releases import code_of, python_environment
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE
@@ -28,7 +28,7 @@ def start_client(stack, code, url, group):
 
 
 def test_running_clients_follow_added_queues_and_priorities(tmp_path):
-    released = export(LATEST_RELEASE, tmp_path / "release")
+    released = code_of(LATEST_RELEASE)
     with Cluster.create(tmp_path, 3, SMALL, tls=False) as cluster, ExitStack() as stack:
         cluster.start()
         (gateway,) = stack.enter_context(running_gateways(cluster, 1))

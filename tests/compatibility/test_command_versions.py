@@ -14,7 +14,7 @@ from tallymq.txn.model.commands import Command
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, Struct
 from tallymq.txn.model.versions import TABLE, machine_version
 from tests.compatibility import entry_program
-from tests.compatibility.releases import export, run_python
+from tests.compatibility.releases import code_of, run_python
 from tests.support.releases import LATEST_RELEASE
 
 SAMPLES = {int: 7, bool: True, str: "x", bytes: b"x"}
@@ -71,7 +71,7 @@ def test_what_the_last_release_lacks_raises_the_version(commands: dict[str, Comm
     entries = {path: entry_program.encoded(command) for path, command in commands.items()}
     file = tmp_path / "entries.json"
     file.write_text(json.dumps(entries))
-    release = export(LATEST_RELEASE, tmp_path / "release")
+    release = code_of(LATEST_RELEASE)
     released_version, understood = json.loads(run_python(release, entry_program.__file__, file))
 
     def is_safe(path: str) -> bool:

@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq import Tally
-from tests.compatibility.releases import VERSION_0_3, export
+from tests.compatibility.releases import VERSION_0_3, code_of
 from tests.compatibility.wire import HOUR_MS, Wire
 from tests.support.nodes import Cluster
 from tests.support.releases import FIRST_RELEASE
@@ -20,7 +20,7 @@ def leave_dead_letter(wire, key):
 def test_what_the_first_release_stored_can_be_cancelled_and_redriven_after_the_upgrade(tmp_path):
     with Cluster.create(tmp_path, 1, SETTINGS | {"shards": 1}) as cluster:
         (node,) = cluster.nodes
-        node.environment = export(FIRST_RELEASE, tmp_path / "release")
+        node.environment = code_of(FIRST_RELEASE)
         cluster.start()
         cluster.create_topic("orders", 1, order="key")
         with Wire(cluster) as wire:
@@ -39,7 +39,7 @@ def test_what_the_first_release_stored_can_be_cancelled_and_redriven_after_the_u
 def test_an_overtaken_dead_letter_of_0_3_is_left_out_after_the_upgrade(tmp_path):
     with Cluster.create(tmp_path, 1, SETTINGS | {"shards": 1}) as cluster:
         (node,) = cluster.nodes
-        node.environment = export(VERSION_0_3, tmp_path / "release")
+        node.environment = code_of(VERSION_0_3)
         cluster.start()
         cluster.create_topic("orders", 1, order="key")
         with Wire(cluster) as wire:

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.compatibility.cli import Cli
-from tests.compatibility.releases import VERSION_0_4, export
+from tests.compatibility.releases import VERSION_0_4, code_of
 from tests.support.mixed_topics import files_with, publish_together
 from tests.support.nodes import Cluster
 from tests.support.upgrades import CURRENT, SETTINGS, restart
@@ -17,7 +17,7 @@ def test_the_log_of_0_4_is_erased(tmp_path):
     settings = {**SETTINGS, "shards": 1, "log_kept_bytes": 0, "flush_interval_ms": 200}
     with Cluster.create(tmp_path / "cluster", 1, settings) as cluster:
         (node,) = cluster.nodes
-        node.environment = export(VERSION_0_4, tmp_path / "release")
+        node.environment = code_of(VERSION_0_4)
         cluster.start()
         cli = Cli(node.client_address)
         for topic in ("orders", "junk"):

@@ -4,7 +4,7 @@ import pytest
 
 from tallymq import Tally
 from tests.compatibility.cli import Cli
-from tests.compatibility.releases import VERSION_0_8, export
+from tests.compatibility.releases import VERSION_0_8, code_of
 from tests.service.features.backups.runbook import restore
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE
@@ -43,7 +43,7 @@ def start_all(cluster, code):
 
 
 def test_a_held_cluster_of_0_8_refuses_a_rolling_upgrade_and_comes_up_after_a_full_stop(tmp_path):
-    old = export(VERSION_0_8, tmp_path / "old")
+    old = code_of(VERSION_0_8)
     with Cluster.create(tmp_path, 3, TRIMMING | {"hold_upgrades": True}) as cluster:
         start_all(cluster, old)
         with Tally(cluster.url, timeout_s=60) as tally:
@@ -64,7 +64,7 @@ def test_a_held_cluster_of_0_8_refuses_a_rolling_upgrade_and_comes_up_after_a_fu
             assert tally.admin.leave_topic("shop", "clicks").unread == MESSAGES
 
         # The hold has kept the formats of the last release.
-        start_all(cluster, export(LATEST_RELEASE, tmp_path / "last"))
+        start_all(cluster, code_of(LATEST_RELEASE))
         with Tally(cluster.url, timeout_s=60) as tally:
             assert_only_orders_are_kept(tally)
 
@@ -73,7 +73,7 @@ def test_a_held_cluster_of_0_8_refuses_a_rolling_upgrade_and_comes_up_after_a_fu
 def test_a_group_of_the_release_leaves_and_a_backup_keeps_that(tmp_path):
     with Cluster.create(tmp_path / "production", 1, ONE_SHARD) as cluster:
         (node,) = cluster.nodes
-        node.environment = export(VERSION_0_8, tmp_path / "release")
+        node.environment = code_of(VERSION_0_8)
         cluster.start()
         with Tally(cluster.url, timeout_s=60) as tally:
             subscribe_and_fall_behind(tally)

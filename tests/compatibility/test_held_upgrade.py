@@ -7,7 +7,7 @@ import pytest
 from tallymq import Tally, TallyError
 from tests.compatibility.cli import Cli
 from tests.compatibility.load import checked_load
-from tests.compatibility.releases import PROGRAM_S, export, run_python
+from tests.compatibility.releases import PROGRAM_S, code_of, run_python
 from tests.compatibility.surface_observed import read
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE
@@ -22,8 +22,8 @@ RELEASED_FORMAT = 17
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    return export(LATEST_RELEASE, tmp_path_factory.mktemp("release"))
+def released():
+    return code_of(LATEST_RELEASE)
 
 
 def is_held(health):

@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq import Tally
-from tests.compatibility.releases import export
+from tests.compatibility.releases import code_of
 from tests.support.gateways import create_gateway
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE
@@ -26,7 +26,7 @@ def redrive_after_a_later_message(tally, topic, order):
 
 def test_a_new_server_leaves_the_overtaken_letters_of_an_old_leader(tmp_path):
     with Cluster.create(tmp_path, 1, SETTINGS | {"shards": 1}) as cluster:
-        cluster.nodes[0].environment = export(LATEST_RELEASE, tmp_path / "release")
+        cluster.nodes[0].environment = code_of(LATEST_RELEASE)
         cluster.start()
         gateway = create_gateway(cluster)
         with Cluster([gateway]):

@@ -7,7 +7,7 @@ from tests.compatibility import adoption, tables
 from tests.compatibility.cli import Cli
 from tests.compatibility.deployment import restored
 from tests.compatibility.pipelines import PROGRAM, bodies, running_relay, running_sink, wait_until_shipped
-from tests.compatibility.releases import VERSION_0_3, export, recording_id, recordings, run_python, soak_unless
+from tests.compatibility.releases import VERSION_0_3, code_of, recording_id, recordings, run_python, soak_unless
 from tests.compatibility.workflows import DATABASES, insert_row
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE, RELEASES
@@ -96,7 +96,7 @@ def test_a_pipeline_continues(archive, from_backup, tmp_path):
 @pytest.mark.parametrize("database", [pytest.param(each, marks=tables.NEEDS.get(each, [])) for each in DATABASES])
 def test_a_database_keeps_its_identity(release, database, tmp_path):
     """A recording always moves to another server or file, so this test runs the released client beside the current."""
-    released = export(release, tmp_path / "release")
+    released = code_of(release)
     with Cluster.create(tmp_path, 1, SETTINGS) as cluster, tables.empty_database(database, tmp_path) as engine:
         cluster.start()
         cluster.create_topic("payments", 1)

@@ -5,14 +5,14 @@ import os
 import pytest
 
 from tests.compatibility import purge_program
-from tests.compatibility.releases import ROOT, VERSION_0_5, export, run_python
+from tests.compatibility.releases import ROOT, VERSION_0_5, code_of, run_python
 
 pytestmark = pytest.mark.needs_release
 
 
 @pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    return export(VERSION_0_5, tmp_path_factory.mktemp("release"))
+def release():
+    return code_of(VERSION_0_5)
 
 
 @pytest.mark.long

@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq import Tally
-from tests.compatibility.releases import VERSION_0_4, export
+from tests.compatibility.releases import VERSION_0_4, code_of
 from tests.compatibility.wire import HOUR_MS, Wire
 from tests.support.nodes import Cluster
 from tests.support.upgrades import CURRENT, SETTINGS, restart
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 def test_they_work_after_the_upgrade(tmp_path):
     with Cluster.create(tmp_path, 1, SETTINGS | {"shards": 1}) as cluster:
         (old,) = cluster.nodes
-        old.environment = export(VERSION_0_4, tmp_path / "release")
+        old.environment = code_of(VERSION_0_4)
         cluster.start()
         cluster.create_topic("orders", 1)
         with Wire(cluster) as wire:

@@ -5,7 +5,7 @@ import pytest
 from tests.compatibility import traffic
 from tests.compatibility.load import checked_load
 from tests.compatibility.mixed_features import MixedFeatures
-from tests.compatibility.releases import export
+from tests.compatibility.releases import code_of
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE
 from tests.support.upgrades import CURRENT, SETTINGS
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 @pytest.mark.soak
 def test_a_rolling_upgrade_loses_nothing_and_delivers_nothing_rolled_back(tmp_path):
-    released = export(LATEST_RELEASE, tmp_path / "release")
+    released = code_of(LATEST_RELEASE)
     with Cluster.create(tmp_path, 3, SETTINGS) as cluster, checked_load(cluster, released, tmp_path) as switch:
         first, second, third = cluster.nodes
         # While one node still runs the release, the others can go back to it.
@@ -24,7 +24,7 @@ def test_a_rolling_upgrade_loses_nothing_and_delivers_nothing_rolled_back(tmp_pa
 
 
 def test_messages_and_all_features_keep_working_during_an_upgrade(tmp_path):
-    released = export(LATEST_RELEASE, tmp_path / "release")
+    released = code_of(LATEST_RELEASE)
     with Cluster.create(tmp_path, 3, SETTINGS) as cluster:
         features = MixedFeatures(cluster, {"released": released, "current": CURRENT})
         with checked_load(cluster, released, tmp_path) as switch, features.running(tmp_path):

@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq.databases.schema import table_names
-from tests.compatibility.releases import VERSION_0_3, VERSION_0_4, export, run_python
+from tests.compatibility.releases import VERSION_0_3, VERSION_0_4, code_of, run_python
 from tests.support.sdk.backups import Copies, moved_ids, send
 from tests.support.sdk.relay import INSERT, Db, every_dialect
 
@@ -31,8 +31,8 @@ ask(lambda _dialect: registration.register(found))
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    return export(VERSION_0_3, tmp_path_factory.mktemp(VERSION_0_3))
+def released():
+    return code_of(VERSION_0_3)
 
 
 @pytest.mark.sample(1)
@@ -70,7 +70,7 @@ def test_rows_keep_the_ids_that_0_3_gave_them(db: Db, copies: Copies, released) 
 @pytest.mark.sample(1)
 @every_dialect
 def test_rows_keep_their_ids_in_each_epoch_that_0_4_has_noted(db: Db, copies: Copies, tmp_path) -> None:
-    code = export(VERSION_0_4, tmp_path / "release")
+    code = code_of(VERSION_0_4)
     db.do(ROW)
     run_python(code, "-c", REGISTER, db.url)
     db.do(ROW)

@@ -15,7 +15,7 @@ from tallymq.proto.messaging_pb2 import Record
 from tests.compatibility import tables
 from tests.compatibility.cli import Cli
 from tests.compatibility.internals import PRODUCER_ENGINE
-from tests.compatibility.releases import PROGRAM_S, export, python_environment
+from tests.compatibility.releases import PROGRAM_S, code_of, python_environment
 from tests.service.features.backups.runbook import restore
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE
@@ -82,8 +82,8 @@ class Outbox:
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    return export(LATEST_RELEASE, tmp_path_factory.mktemp("release"))
+def released():
+    return code_of(LATEST_RELEASE)
 
 
 @pytest.fixture

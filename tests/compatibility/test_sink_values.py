@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.releases import VERSION_0_10, export, run_python, soak_unless
+from tests.compatibility.releases import VERSION_0_10, code_of, run_python, soak_unless
 from tests.compatibility.sink_trials import OWN_SQL, VALUES, trials
 from tests.support.sdk.sink import MARKS
 
@@ -30,8 +30,8 @@ OPTIONS = ("--reading database", "--time-zone")
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    return export(VERSION_0_10, tmp_path_factory.mktemp(VERSION_0_10))
+def released():
+    return code_of(VERSION_0_10)
 
 
 def servers():

@@ -5,7 +5,7 @@ import pytest
 from tests.compatibility import tables
 from tests.compatibility.adoption import adopt_if_moved
 from tests.compatibility.deployment import restored
-from tests.compatibility.releases import VERSION_0_3, export, is_since, recording_id, recordings, soak_unless
+from tests.compatibility.releases import VERSION_0_3, code_of, is_since, recording_id, recordings, soak_unless
 from tests.compatibility.workflows import PROGRAM, REPLIES, STAGES, insert_row
 from tests.support.releases import LATEST_RELEASE
 from tests.support.waiting import wait_for
@@ -107,7 +107,7 @@ def test_outbox_and_relay_rows_enter_their_topics_once_and_in_order(shop, record
 @pytest.mark.parametrize(("released", "current"), [("starter", "participant"), ("participant", "starter")])
 def test_sagas_finish_on_migrated_tables_while_one_side_still_runs_the_last_release(released, current, tmp_path):
     archive = recordings("sqlite.workflows.tar.xz")[-1]
-    code = export(archive.parent.name, tmp_path / "release")
+    code = code_of(archive.parent.name)
     with restored(archive, tmp_path) as shop:
         tables.migrate({}, "sqlite", shop.engine)
         with shop.running(PROGRAM, released, code=code), shop.running(PROGRAM, current):
@@ -118,7 +118,7 @@ def test_sagas_finish_on_migrated_tables_while_one_side_still_runs_the_last_rele
 @pytest.mark.needs_release
 def test_a_starter_of_the_last_release_follows_an_abort_and_a_close(tmp_path):
     archive = recordings("sqlite.workflows.tar.xz")[-1]
-    code = export(archive.parent.name, tmp_path / "release")
+    code = code_of(archive.parent.name)
     with restored(archive, tmp_path) as shop:
         shop.cli.run("saga abort second-step --yes", shop.database_url)
         shop.cli.run("saga close first-step --reason settled --yes", shop.database_url)

@@ -40,10 +40,10 @@ def run(folder: Path, program: str, *arguments: str, **environment: str) -> str:
 
 
 @contextmanager
-def exclusive(language: str) -> Iterator[None]:
-    """Keep other test processes from building in this language."""
+def exclusive(name: str) -> Iterator[None]:
+    """Keep other test processes from the build with this name, such as a language's."""
     (ROOT / "build").mkdir(exist_ok=True)
-    with (ROOT / "build" / f"{language}.lock").open("w") as lock:
+    with (ROOT / "build" / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 

@@ -8,7 +8,7 @@ from collections import defaultdict
 import pytest
 from packaging.version import Version
 
-from tests.compatibility.releases import export, run_python
+from tests.compatibility.releases import code_of, run_python
 from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.oldest import versions
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
@@ -89,8 +89,8 @@ def oldest(runner):
 
 
 @pytest.fixture(scope="module")
-def released(runner, bare, tmp_path_factory):
-    return Comparison(bare, runner("released", code=export(LATEST_RELEASE, tmp_path_factory.mktemp("release"))))
+def released(runner, bare):
+    return Comparison(bare, runner("released", code=code_of(LATEST_RELEASE)))
 
 
 def cases(*, one_driver_in_ci=False):
