@@ -13,10 +13,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from benchmarks import report
+from benchmarks.commits import export_with_load
 from benchmarks.runs import Row, Runs
 from benchmarks.works import WORKS, choose
 from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX
-from tests.compatibility.releases import export, python_environment
+from tests.compatibility.releases import python_environment
 
 BUILD = Path(__file__).resolve().parent.parent / "build" / "bench"
 CONSUMED_MIN = 10_000
@@ -117,7 +118,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="tallymq-bench-", dir=options.folder) as folder:
         if options.commit:
             # Every node and load generator is a child process, and inherits this.
-            os.environ.update(python_environment(export(options.commit, Path(folder) / "release")))
+            os.environ.update(python_environment(export_with_load(options.commit, Path(folder) / "release")))
         for row in Runs(Path(folder), options, console).rows(works):
             rows.append(row)
             # Save after each row, so that a later failure does not lose it.

@@ -11,11 +11,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from benchmarks.commits import export_with_load
 from benchmarks.compiled import BUILD, HERE, build_go, copy_generator
 from benchmarks.measure import module
 from benchmarks.transfers.job import Job
 from benchmarks.transfers.sender import GO_WORKERS
-from tests.compatibility.releases import export, python_environment
+from tests.compatibility.releases import python_environment
 from tests.support import nodejs, toolchains
 from tests.support.paths import ROOT
 from tests.support.programs import program_path
@@ -68,7 +69,7 @@ class Programs:
         self._output.mkdir(parents=True, exist_ok=True)
         if commit and not (exported := self._output / "exported").exists():
             shutil.rmtree(self._root, ignore_errors=True)
-            export(commit, self._root)
+            export_with_load(commit, self._root)
             exported.touch()
 
     def build(self) -> None:
