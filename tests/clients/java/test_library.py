@@ -189,6 +189,13 @@ def test_the_example_works_with_the_tools(cluster):
         wait_for("the repaired credit", is_credited, RUN_S)
 
 
+@pytest.mark.soak
+def test_the_example_refuses_a_transfer_without_an_amount():
+    _, *bank = java.command(java.build_example(), "bank.Bank")
+    with pytest.raises(RuntimeError, match="usage: send FROM TO AMOUNT"):
+        toolchains.run(toolchains.EXAMPLES, "java", *bank, "send", "lilei", "hanmeimei")
+
+
 def test_the_jars_have_only_private_classes_and_describe_each_setting():
     java.install_library()
     with zipfile.ZipFile(java.LIBRARY / f"core/target/tallymq-core-{version('tallymq')}.jar") as jar:

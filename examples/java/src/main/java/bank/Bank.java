@@ -7,8 +7,12 @@ import org.springframework.boot.autoconfigure.SpringBootApplication;
 @SpringBootApplication
 public class Bank {
     public static void main(String[] args) {
+        boolean sends = args.length > 0 && args[0].equals("send");
+        if (sends && args.length != 4) {
+            throw new IllegalArgumentException("usage: send FROM TO AMOUNT");
+        }
         var context = SpringApplication.run(Bank.class, args);
-        if (args.length == 4 && args[0].equals("send")) {
+        if (sends) {
             context.getBean(Sender.class).send(args[1], args[2], Long.parseLong(args[3]));
         }
     }
