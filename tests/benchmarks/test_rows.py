@@ -15,7 +15,7 @@ from benchmarks.library import messages
 from benchmarks.works import GO_PIPELINED
 from tallymq import Tally
 from tests.support.nodes import Cluster
-from tests.support.releases import LATEST_RELEASE
+from tests.support.releases import FIRST_RELEASE
 from tests.support.toolchains import go
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -120,5 +120,5 @@ def test_transfers_are_measured_beside_an_outbox_table(tmp_path: Path) -> None:
 
 @pytest.mark.needs_release
 def test_the_sdk_of_an_earlier_commit_is_measured(tmp_path: Path) -> None:
-    rows = bench(tmp_path, "--only", "sdk,handler", "--commit", LATEST_RELEASE)
+    rows = bench(tmp_path, "--only", "sdk,handler", "--commit", FIRST_RELEASE)
     assert [row["operations_per_s"] > 0 for row in rows] == [True, True]
