@@ -78,7 +78,8 @@ def code_of(release: str) -> dict[str, str]:
     """Like `export`, but all tests share one copy in build/. Unpacking and compiling a release takes seconds."""
     folder = ROOT / "build/releases" / release
     with exclusive(f"release-{release}"):
-        if not (stamp := folder / "exported").exists():
+        stamp = folder / "exported"
+        if not stamp.exists() or stamp.stat().st_mtime < Path(__file__).stat().st_mtime:
             shutil.rmtree(folder, ignore_errors=True)
             export(release, folder)
             stamp.touch()

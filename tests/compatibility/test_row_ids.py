@@ -69,7 +69,7 @@ def test_rows_keep_the_ids_that_0_3_gave_them(db: Db, copies: Copies, released) 
 
 @pytest.mark.sample(1)
 @every_dialect
-def test_rows_keep_their_ids_in_each_epoch_that_0_4_has_noted(db: Db, copies: Copies, tmp_path) -> None:
+def test_rows_keep_their_ids_in_each_epoch_that_0_4_has_noted(db: Db, copies: Copies) -> None:
     code = code_of(VERSION_0_4)
     db.do(ROW)
     run_python(code, "-c", REGISTER, db.url)
