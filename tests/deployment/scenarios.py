@@ -28,9 +28,9 @@ def expect_strangers_to_be_denied(engine, ca, host):
     wait_for("a denial", lambda: "UNAUTHENTICATED" in engine.operator.run(*command).stdout, TIMEOUT_S)
 
 
-def publish(engine, options=""):
-    engine.operator.shell(f"tallymq {options} topic create orders")
-    engine.operator.shell(f"tallymq {options} message publish orders first-order")
+def publish(client, options=""):
+    client.shell(f"tallymq {options} topic create orders")
+    client.shell(f"tallymq {options} message publish orders first-order")
 
 
 def wait_for_operations(engine):
@@ -129,7 +129,7 @@ def chart_without_tls_or_quorum(engine):
     cluster = Kubernetes(engine)
     cluster.helm_options += ["--set", "tls.enabled=false"]
     cluster.follow(runbook("kubernetes", "Installing")[2:])
-    publish(engine, "--server tallymq-gateway.mq.svc --forwarding always")
+    publish(engine.operator, "--server tallymq-gateway.mq.svc --forwarding always")
     for name in ("tallymq-1", "tallymq-2"):
         cluster.pods[name].stop()
     for name in ("tallymq-0", "tallymq-gateway-0"):
@@ -145,7 +145,7 @@ def chart_membership(engine):
         wait_for_operations(engine)
         assert json.loads(engine.operator.shell("tallymq cluster health -o json"))["nodes_answering"] == nodes
 
-    publish(engine)
+    publish(engine.operator)
     follow("Adding a node", 4)
     cluster.pods["tallymq-1"].stop()
     cluster.follow(["kubectl delete pvc data-tallymq-1", "kubectl delete pod tallymq-1"])
@@ -192,8 +192,11 @@ def chart_with_zones_and_issued_certificates(engine):
     cluster.follow(
         line.replace("tallymq-certs", "issuer") for line in runbook("kubernetes", "Turning on authorization")
     )
+    # The operator is now behind a port forward, and cannot resolve the gateways' name.
+    application = engine.container("application", directory="/operator")
+    application.read_only["/operator"] = engine.volume("operator")
     through_gateway = "--server tallymq-gateway.mq.svc --tls-ca issuer/ca.pem --forwarding always"
-    publish(engine, f"{through_gateway} --credential-file admin.key")
+    publish(application, f"{through_gateway} --credential-file admin.key")
     cluster.follow(runbook("kubernetes", "Setting zones"))
     engine.operator.shell("""tallymq node list -o json | jq -e 'map(.zone) == ["a", "b", "c"]'""")
     cluster.follow(runbook("kubernetes", "Adding a node"))
@@ -209,7 +212,7 @@ def chart_restore_and_recovery(engine):
     source.environment = image_environment()
     source.writable[source.directory] = engine.volume("data")
     source.start(*ENTRYPOINT, "--insecure", "--set", "shards=4")
-    publish(engine, "--server source")
+    publish(engine.operator, "--server source")
     engine.operator.shell("tallymq --server source backup create backups")
     source.stop()
 
