@@ -11,10 +11,11 @@ EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
 @pytest.mark.soak
 @pytest.mark.parametrize(
-    ("folder", "file"), [("fastapi", "test_shop.py"), ("fastapi", "test_blocking_shop.py"), ("flask", "test_store.py")]
+    ("folder", "file", "count"),
+    [("fastapi", "test_shop.py", 2), ("fastapi", "test_blocking_shop.py", 3), ("flask", "test_store.py", 2)],
 )
-def test_the_example_tests_pass(folder, file):
+def test_the_example_tests_pass(folder, file, count):
     command = [sys.executable, "-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", file]
     ran = subprocess.run(command, cwd=EXAMPLES / folder, capture_output=True, text=True, timeout=300, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert "2 passed" in ran.stdout
+    assert f"{count} passed" in ran.stdout
