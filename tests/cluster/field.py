@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+from tests.support.clocks import clock_following, set_clock
 from tests.support.filesystem import LoopFileSystem, cut_power_together
 from tests.support.network import Network, run
 from tests.support.nodes import Cluster, Node
@@ -13,7 +14,6 @@ from tests.support.secure import Certificates
 from tests.support.sick_disks import syncs_delayed
 
 KINDS = ("xfs", "ext4")
-CLOCK_LIBRARY = "libfaketime.so.1"
 FREE_BYTES_MIN = 64 << 20
 OPERATOR = "operator"
 READY_S = 180.0
@@ -156,21 +156,13 @@ class Field:
 
     def _clock(self, node: Node) -> dict[str, str]:
         """Return the environment that makes a node's wall clock follow a file. Its monotonic clock is unaffected."""
-        library = next(Path("/usr/lib").glob(f"*/faketime/{CLOCK_LIBRARY}"))
         file = self.clocks[node.name] = node.folder / "clock"
-        file.write_text("+0\n", encoding="utf-8")
-        return {
-            "LD_PRELOAD": str(library),
-            "FAKETIME_TIMESTAMP_FILE": str(file),
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "FAKETIME_CACHE_DURATION": "1",
-        }
+        set_clock(file, 0)
+        return clock_following(file)
 
     def set_clock(self, name: str, ahead_s: int) -> None:
         """Set a node's wall clock `ahead_s` ahead of real time, or behind if negative."""
-        draft = self.clocks[name].with_suffix(".draft")
-        draft.write_text(f"{ahead_s:+d}\n", encoding="utf-8")
-        draft.replace(self.clocks[name])
+        set_clock(self.clocks[name], ahead_s)
 
     def keep_what_is_there(self) -> None:
         """Sync all disks, so that a later power cut hits an initialized cluster rather than empty disks."""

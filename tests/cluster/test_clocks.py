@@ -10,13 +10,13 @@ import time
 import urllib.request
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import pytest
 
 from tallymq import Refused, Tally
 from tallymq.admin import AccessKey
 from tallymq.proto import admin_pb2, admin_pb2_grpc
+from tests.support.clocks import clock_following, set_clock
 from tests.support.nodes import CALL_S, Cluster, as_toml
 from tests.support.operating import Operated
 from tests.support.retention import SETTINGS, wait_for_retention
@@ -29,9 +29,7 @@ DAY_S = 86_400
 
 def set_clocks(nodes, ahead_s):
     for node in nodes:
-        draft = node.folder / "clock.draft"
-        draft.write_text(f"{ahead_s:+d}\n")
-        draft.replace(node.folder / "clock")
+        set_clock(node.folder / "clock", ahead_s)
 
 
 @contextmanager
@@ -39,12 +37,7 @@ def started(folder, count, ahead_s=0):
     """Yield a cluster whose first node has the CA key, and a client. The topic `t` has a message with a request id."""
     with Cluster.create(folder, count, SETTINGS) as cluster:
         for node in cluster.nodes:
-            node.environment = {
-                "LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))),
-                "FAKETIME_TIMESTAMP_FILE": str(node.folder / "clock"),
-                "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-                "FAKETIME_CACHE_DURATION": "1",
-            }
+            node.environment = clock_following(node.folder / "clock")
         if count > 1:
             file = cluster.nodes[0].folder / "node.toml"
             file.write_text(f"peer_ca_key = {as_toml(str(folder / 'certs' / 'ca-key.pem'))}\n{file.read_text()}")

@@ -8,7 +8,6 @@ import json
 import re
 import sys
 import tarfile
-import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
@@ -35,15 +34,6 @@ _RENAME_HOST = "import os, socket, sys; socket.sethostname('localhost'); os.exec
 ANONYMOUS = ("unshare", "--map-root-user", "--uts", sys.executable, "-c", _RENAME_HOST)
 # RocksDB's text log, which names paths and is never read.
 _DIAGNOSTICS = re.compile(r"/state/LOG(\.old\.\d+)?$")
-
-
-def clock_at(moment: datetime) -> dict[str, str]:
-    """Return the environment in which a program's wall clock runs on from `moment`."""
-    return {
-        "LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))),
-        "FAKETIME": f"{round(moment.timestamp() - time.time()):+d}",
-        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-    }
 
 
 def cluster_to_record(folder: Path, environment: Mapping[str, str], node_count: int, **settings) -> Cluster:

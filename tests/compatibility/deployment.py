@@ -15,6 +15,7 @@ from sqlalchemy import Engine
 from tests.compatibility import archives, tables
 from tests.compatibility.cli import Cli
 from tests.compatibility.releases import PROGRAM_S, python_environment, run_python
+from tests.support.clocks import clock_at
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -102,7 +103,7 @@ def recorded(code: dict[str, str], database: str, folder: Path, archive: Path) -
 
     A backup in the subfolder BACKUP is packed too.
     """
-    clock = archives.clock_at(archives.RECORDED_AT)
+    clock = clock_at(archives.RECORDED_AT)
     with archives.cluster_to_record(folder, code | clock, 1) as cluster, _database(database, folder, clock) as engine:
         tables.execute(engine, [tables.EVENTS_TABLE])
         yield Deployment(cluster, engine, code | clock | {"RECORDING": "1"}, archives.ANONYMOUS)
@@ -116,7 +117,7 @@ def restored(archive: Path, folder: Path, *, from_backup: bool = False) -> Itera
     """Start a recorded deployment with the current code, from its data directory or from its backup."""
     cluster, notes = archives.unpack(archive, folder)
     (node,) = cluster.nodes
-    clock = node.environment = archives.clock_at(archives.RECORDED_AT + CONTINUED_AFTER)
+    clock = node.environment = clock_at(archives.RECORDED_AT + CONTINUED_AFTER)
     if from_backup:
         shutil.rmtree(node.data)
         run_python(clock, "-m", "tallymq.service", "restore", folder / BACKUP, "--config", node.folder / "node.toml")

@@ -7,6 +7,7 @@ from google.protobuf.json_format import MessageToDict
 
 from tests.compatibility import archives
 from tests.compatibility.wire import HOUR_MS, Wire
+from tests.support.clocks import clock_at
 from tests.support.waiting import wait_for
 
 # The same scenario is written twice: before a clean stop, which flushes the state, and before kill -9, which leaves it
@@ -19,7 +20,7 @@ GROUP_SETTINGS = {"attempts_max": 7, "lease_ms": 12 * HOUR_MS, "backoff_ms_min":
 
 def record(code: dict[str, str], scratch: Path, output: Path) -> None:
     for name, (node_count, settings) in CLUSTERS.items():
-        environment = code | archives.clock_at(archives.RECORDED_AT)
+        environment = code | clock_at(archives.RECORDED_AT)
         with archives.cluster_to_record(scratch / name, environment, node_count, **settings) as cluster:
             cluster.start()
             with Wire(cluster) as wire:

@@ -9,6 +9,7 @@ from tests.compatibility.directories import PHASES
 from tests.compatibility.endpoint import Endpoint
 from tests.compatibility.feature_scenario import ENDPOINT_PORT, HOST, SOURCE, SOURCE_PORT
 from tests.compatibility.releases import run_python
+from tests.support.clocks import clock_at
 from tests.support.nodes import Cluster, Node
 from tests.support.ports import free_port
 from tests.support.receiver import SECRET
@@ -34,7 +35,7 @@ def create_source(folder: Path, environment: Mapping[str, str]) -> Cluster:
 
 
 def record(code: dict[str, str], scratch: Path, output: Path) -> None:
-    environment = code | archives.clock_at(archives.RECORDED_AT)
+    environment = code | clock_at(archives.RECORDED_AT)
     with (
         Endpoint(HOST, ENDPOINT_PORT),
         archives.cluster_to_record(scratch, environment, 1) as cluster,

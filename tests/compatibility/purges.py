@@ -8,6 +8,7 @@ from tests.compatibility.directories import PHASES
 from tests.compatibility.http_client import Api
 from tests.compatibility.releases import run_python
 from tests.compatibility.wire import HOUR_MS, Wire
+from tests.support.clocks import clock_at
 from tests.support.mixed_topics import files_with, publish_together
 from tests.support.nodes import Node
 from tests.support.waiting import wait_for
@@ -80,7 +81,7 @@ def derive(node: Node) -> list[str]:
 
 
 def record(code: dict[str, str], scratch: Path, output: Path) -> None:
-    environment = code | archives.clock_at(archives.RECORDED_AT)
+    environment = code | clock_at(archives.RECORDED_AT)
     # Only a flush releases segments.
     flushing = environment | {"TALLYMQ_FLUSH_INTERVAL_MS": "200"}
     with archives.cluster_to_record(scratch, flushing, 1, **SETTINGS) as cluster:

@@ -16,6 +16,7 @@ from sqlalchemy import Engine, NullPool, create_engine, text
 from tests.compatibility import archives
 from tests.compatibility.releases import run_python
 from tests.compatibility.wire import Wire
+from tests.support.clocks import clock_at
 from tests.support.servers import MariaDb, Postgres
 
 # "django" is an SQLite database whose tables Django's migrations created.
@@ -83,7 +84,7 @@ def dump(engine: Engine) -> list[str]:
 
 
 def record(code: dict[str, str], scratch: Path, output: Path) -> None:
-    clock = archives.clock_at(archives.RECORDED_AT)
+    clock = clock_at(archives.RECORDED_AT)
     environment = code | clock
     with archives.cluster_to_record(scratch, environment, 1) as cluster, contextlib.ExitStack() as stack:
         engines = {name: stack.enter_context(empty_database(name, scratch, clock)) for name in DATABASES}

@@ -13,6 +13,7 @@ from tests.compatibility.device import Device
 from tests.compatibility.directories import PHASES
 from tests.compatibility.http_client import Api
 from tests.compatibility.releases import code_of, recording_id, recordings, run_python
+from tests.support.clocks import clock_at
 from tests.support.nodes import Cluster
 from tests.support.releases import LATEST_RELEASE
 from tests.support.retention import SETTINGS, wait_for_retention
@@ -27,7 +28,7 @@ def restore(node, url):
 
 
 def next_month():
-    return archives.clock_at(datetime.now(UTC) + timedelta(days=30))
+    return clock_at(datetime.now(UTC) + timedelta(days=30))
 
 
 def test_a_backup_from_before_jumps_keeps_its_messages(tmp_path):

@@ -13,6 +13,7 @@ from tests.compatibility.comparison import recorded_part
 from tests.compatibility.directories import PHASES, lasting_state, momentary_state, transaction_state
 from tests.compatibility.releases import PROGRAM_S, VERSION_0_3, VERSION_0_4, cases, is_since
 from tests.compatibility.wire import Wire, leased_range
+from tests.support.clocks import clock_at
 from tests.support.releases import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
 
@@ -108,7 +109,7 @@ def test_years_later_everything_is_there_and_pending_work_completes(archive, is_
 @pytest.mark.parametrize("archive", cases("one-node.data.tar.xz", in_ci=LATEST_RELEASE))
 def test_an_hour_later_leases_retries_and_delays_still_hold(archive, tmp_path):
     cluster, notes = archives.unpack(archive, tmp_path)
-    cluster.nodes[0].environment = archives.clock_at(archives.RECORDED_AT + timedelta(hours=1))
+    cluster.nodes[0].environment = clock_at(archives.RECORDED_AT + timedelta(hours=1))
     with cluster:
         archives.start(cluster)
         with Wire(cluster) as wire:
@@ -130,7 +131,7 @@ def test_an_hour_later_leases_retries_and_delays_still_hold(archive, tmp_path):
 def test_a_recorded_jump_expires_nothing_and_can_be_undone(archive, tmp_path):
     cluster, _ = archives.unpack(archive, tmp_path)
     later = timedelta(hours=1)
-    cluster.nodes[0].environment = archives.clock_at(archives.RECORDED_AT + later)
+    cluster.nodes[0].environment = clock_at(archives.RECORDED_AT + later)
     with cluster:
         archives.start(cluster)
         with Wire(cluster) as wire:

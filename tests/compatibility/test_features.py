@@ -15,6 +15,7 @@ from tests.compatibility.endpoint import Endpoint
 from tests.compatibility.feature_scenario import ENDPOINT_PORT, HOST, SOURCE
 from tests.compatibility.http_client import Api
 from tests.compatibility.releases import cases, recording_id, recordings, run_python
+from tests.support.clocks import clock_at
 from tests.support.releases import LATEST_RELEASE
 from tests.support.waiting import wait_for
 
@@ -93,7 +94,7 @@ def check_mirror(api, source, topic):
 
 def check_that_every_feature_continues(archive, tmp_path, *, from_backup):
     # MQTT sessions, request ids and audit records would not last for years.
-    clock = archives.clock_at(archives.RECORDED_AT + timedelta(hours=1))
+    clock = clock_at(archives.RECORDED_AT + timedelta(hours=1))
     source = features.create_source(tmp_path, clock)
     cluster, notes = archives.unpack(archive, tmp_path)
     (node,) = cluster.nodes

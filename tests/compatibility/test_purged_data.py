@@ -9,6 +9,7 @@ from tests.compatibility import archives, purges
 from tests.compatibility.cli import Cli
 from tests.compatibility.directories import PHASES
 from tests.compatibility.releases import cases, run_python
+from tests.support.clocks import clock_at
 from tests.support.releases import LATEST_RELEASE
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
@@ -36,7 +37,7 @@ def check_group_without_topic(node, name):
 def test_an_hour_later_only_the_kept_messages_are_there(archive, source, tmp_path):
     cluster, notes = archives.unpack(archive, tmp_path)
     (node,) = cluster.nodes
-    node.environment = archives.clock_at(archives.RECORDED_AT + timedelta(hours=1))
+    node.environment = clock_at(archives.RECORDED_AT + timedelta(hours=1))
     assert purges.has_gap(node)
     if source == "backup":
         shutil.rmtree(node.data)

@@ -6,6 +6,7 @@ from pathlib import Path
 from tests.compatibility import archives
 from tests.compatibility.directories import PHASES
 from tests.compatibility.wire import HOUR_MS, Wire
+from tests.support.clocks import clock_at
 from tests.support.waiting import wait_for
 
 SETTINGS = {"shards": 1, "retention_interval_ms": 100}
@@ -24,7 +25,7 @@ def record(code: dict[str, str], scratch: Path, output: Path) -> None:
         with archives.cluster_to_record(scratch / phase, code, 1, **SETTINGS) as cluster:
             (node,) = cluster.nodes
             for body, ahead in CLOCKS_AHEAD.items():
-                node.environment = code | archives.clock_at(archives.RECORDED_AT + ahead)
+                node.environment = code | clock_at(archives.RECORDED_AT + ahead)
                 cluster.start()
                 with Wire(cluster) as wire:
                     wait_for_time(wire, ahead)
