@@ -104,7 +104,7 @@ class Node:
 
     def _can_fork(self) -> bool:
         only_settings = all(name.startswith("TALLYMQ_") for name in self.environment)
-        return forks.enabled and only_settings and not self.wrapper and self.program in (PROGRAM, QUICK_CHECKS)
+        return forks.enabled and only_settings and not self.wrapper
 
     def _arguments(self) -> Sequence[str]:
         return self.arguments or ("--config", str(self.folder / "node.toml"))
