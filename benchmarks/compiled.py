@@ -6,12 +6,16 @@ from pathlib import Path
 
 from tests.compatibility.releases import export
 from tests.support.needs import find_program
-from tests.support.toolchains import go
+from tests.support.toolchains import exclusive, run
 
 HERE = Path(__file__).resolve().parent
 BUILD = HERE.parent / "build" / "bench"
-WITHOUT_RACE_DETECTOR = "-race=false"
-"""The tests' toolchain turns the race detector on, with which a program takes five times the CPU and memory."""
+
+
+def go(folder: Path, *arguments: str, **environment: str) -> str:
+    """Run `go` with a user's flags. The tests' flags add the race detector and turn inlining off."""
+    with exclusive("go"):
+        return run(folder, "go", *arguments, GOFLAGS="-buildvcs=false", **environment)
 
 
 @functools.cache
@@ -21,7 +25,7 @@ def build_go(source: str, folder: Path) -> Path:
         raise RuntimeError("this benchmark needs Go; leave it out with --only")
     path = folder.resolve() / Path(source).name
     path.parent.mkdir(parents=True, exist_ok=True)
-    go(HERE / source, "build", WITHOUT_RACE_DETECTOR, "-o", str(path), ".")
+    go(HERE / source, "build", "-o", str(path), ".")
     return path
 
 

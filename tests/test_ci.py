@@ -1,9 +1,10 @@
-"""The end of CI's output says what has failed."""
+"""The script of CI: its arguments, its cache of Go packages, and the failures at the end of its output."""
 
 import subprocess
 import sys
 
 from tests.support.paths import ROOT
+from tests.support.toolchains import GO_FLAGS
 
 TESTS = """
 def test_good():
@@ -37,3 +38,7 @@ def test_an_unknown_part_is_refused():
     ran = subprocess.run([ROOT / ".ci/run", "long"], capture_output=True, text=True)
     assert ran.returncode == 2
     assert "There is no part long" in ran.stderr
+
+
+def test_go_packages_are_compiled_ahead_with_the_flags_of_the_tests():
+    assert f'GOFLAGS="{GO_FLAGS}"' in (ROOT / ".ci/run").read_text("utf-8")

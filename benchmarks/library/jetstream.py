@@ -11,12 +11,11 @@ from pathlib import Path
 
 import psutil
 
-from benchmarks.compiled import WITHOUT_RACE_DETECTOR
+from benchmarks.compiled import go
 from benchmarks.library.messages import generator
 from benchmarks.measure import Figures, limit_s, run_load
 from benchmarks.works import Work
 from tests.support.ports import free_port
-from tests.support.toolchains import go
 
 VERSION = "v2.15.3"
 SERVERS = 3
@@ -28,7 +27,7 @@ def install(build: Path) -> Path:
     if not program.exists():
         program.parent.mkdir(parents=True, exist_ok=True)
         package = f"github.com/nats-io/nats-server/v2@{VERSION}"
-        go(program.parent, "install", WITHOUT_RACE_DETECTOR, package, GOBIN=str(program.parent))
+        go(program.parent, "install", package, GOBIN=str(program.parent))
     return program
 
 

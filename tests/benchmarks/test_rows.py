@@ -84,7 +84,9 @@ def test_the_go_library_is_measured(tmp_path: Path) -> None:
     assert transfers["facts"]["rate / rival"] > 0
     rows = bench(tmp_path, "--only", "go-small-alone,go-publish", "--no-baseline")
     assert [len(row["cpu_us_servers"]) for row in rows] == [1, 3]
-    assert "-race=true" not in go(ROOT, "version", "-m", "build/bench/load")
+    settings = go(ROOT, "version", "-m", "build/bench/load")
+    assert "-race" not in settings
+    assert "-gcflags" not in settings
     for row in rows:
         assert min(row["facts"][name] for name in ("client's peak MB", "nodes CPU us")) > 0
 

@@ -15,6 +15,8 @@ OFFLINE_PRISMA = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": "/bi
 """Keeps Prisma from looking for updates, and from downloading an engine that only its migrations need."""
 GO_LIBRARY = ROOT / "clients" / "go"
 GO_MODULE = "tallymq.example/tallymq"
+GO_FLAGS = "-buildvcs=false -vet=off '-gcflags=all=-l -dwarf=false'"
+"""Without inlining and debug tables, compiling takes a third less. A test of its own runs `go vet`."""
 BUILD_S = 1_200
 """Ends a hung tool. A first build, or a whole JUnit suite, can take ten minutes on a busy machine."""
 QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData")
@@ -55,7 +57,7 @@ def go(folder: Path, *arguments: str, **environment: str) -> str:
 
 def pinned_go_tool(name: str) -> str:
     """Build one of the tools that the Go library pins, and return its path."""
-    return run(GO_LIBRARY / "tools", "go", "tool", "-n", name, GOFLAGS="-buildvcs=false").strip()
+    return run(GO_LIBRARY / "tools", "go", "tool", "-n", name, GOFLAGS=GO_FLAGS).strip()
 
 
 def run_go_tool(folder: Path, program: str, *arguments: str, **environment: str) -> str:
@@ -65,7 +67,7 @@ def run_go_tool(folder: Path, program: str, *arguments: str, **environment: str)
     use the race detector's build of each package, and take turns.
     """
     with exclusive("go"):
-        return run(folder, program, *arguments, GOFLAGS="-buildvcs=false -race", **environment)
+        return run(folder, program, *arguments, GOFLAGS=f"{GO_FLAGS} -race", GOGC="400", **environment)
 
 
 def compile_maven(project: Path) -> str:

@@ -1,6 +1,7 @@
 """Programs that compile with the last release of the Go library still compile, as far as apidiff can tell."""
 
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,9 @@ def breaks(released: Path, current: Path) -> list[str]:
 @pytest.mark.needs_release
 def test_apidiff_finds_no_incompatible_change_since_the_last_release(tmp_path):
     unpack_commit(f"{LATEST_RELEASE}:clients/go", tmp_path)
+    # The release's own dependencies would take a minute to compile.
+    for name in ("go.mod", "go.sum"):
+        shutil.copy(GO_LIBRARY / name, tmp_path)
     assert breaks(tmp_path, GO_LIBRARY) == []
 
 
