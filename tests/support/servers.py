@@ -234,9 +234,9 @@ class MariaDb(Server):
 
     def connect(self) -> pymysql.Connection[pymysql.cursors.Cursor]:
         """Open an autocommit connection."""
-        return pymysql.connect(
-            host="127.0.0.1", port=self.port, user="root", database="bank", autocommit=True, connect_timeout=5
-        )
+        # With TLS, PyMySQL would load the system's certificates for each connection.
+        place = {"host": "127.0.0.1", "port": self.port, "user": "root", "database": "bank"}
+        return pymysql.connect(**place, autocommit=True, connect_timeout=5, ssl_disabled=True)
 
     def is_ready(self) -> bool:
         """Return whether the server accepts queries. Raises RuntimeError if it has exited."""
@@ -277,11 +277,6 @@ class MySql(MariaDb):
     def command(self):
         places = [f"--socket={self.folder / 'socket'}", f"--port={self.port}", "--bind-address=127.0.0.1"]
         return [*self._common(), *places, *self._options]
-
-    def connect(self):
-        # PyMySQL would load the system's certificates for each connection.
-        place = {"host": "127.0.0.1", "port": self.port, "user": "root", "database": "bank"}
-        return pymysql.connect(**place, autocommit=True, connect_timeout=5, ssl_disabled=True)
 
 
 class PgBouncer(Server):
