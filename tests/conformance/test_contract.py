@@ -38,7 +38,6 @@ QUICK = [
     a_publish_after_an_early_end_fails,
     the_steps_after_a_handler_work_on_its_connection,
     sending.a_check_on_a_copy_rolls_nothing_back,
-    sending.a_sender_dies_at_each_step,
     sending.a_sender_rolls_back_early,
     receiving.a_handler_commits_or_rolls_back_early,
 ]

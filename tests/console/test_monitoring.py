@@ -21,6 +21,7 @@ def reload_until(console, path, locator):
     wait_for(str(locator), lambda: console.open(path) or locator.count(), 120, pause_s=1)
 
 
+@pytest.mark.soak
 def test_empty_pages_say_what_to_do(console):
     console.open("/")
     console.shows("There is no traffic yet")

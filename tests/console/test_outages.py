@@ -41,6 +41,7 @@ def test_a_gateway_shows_the_cluster_and_decides_a_transaction(browser, cluster,
     assert console.errors == []
 
 
+@pytest.mark.soak
 def test_a_new_leader_never_reports_that_no_group_is_behind(console, cluster, api):
     cluster.create_topic("late")
     api.send("late", {"body": "x"})
@@ -63,6 +64,7 @@ def test_a_new_leader_never_reports_that_no_group_is_behind(console, cluster, ap
     wait_for("the lag", is_measured)
 
 
+@pytest.mark.soak
 def test_a_removed_node_says_so_and_calls_no_other_down(console, cluster, api):
     removed = cluster.nodes[1]
     api.call(f"DELETE /nodes/{removed.name}")

@@ -318,6 +318,7 @@ def test_a_double_click_without_the_script_and_a_reload_make_one_key(browser, cl
     api.call("DELETE /users/hasty")
 
 
+@pytest.mark.soak
 def test_dead_letters_are_read_redriven_and_deleted(console, api):
     api.call("PUT /topics/emails", queue_count=2)
     api.call("PUT /groups/sender")

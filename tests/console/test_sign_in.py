@@ -69,6 +69,7 @@ def test_a_token_signs_in_unless_it_is_malformed_or_has_expired(browser, tmp_pat
         assert all(each["secure"] and each["name"].startswith("__Host-") for each in console.context.cookies())
 
 
+@pytest.mark.soak
 def test_a_client_certificate_needs_no_form(browser, tmp_path):
     with signed_out(browser, tmp_path, with_certificate=True) as console:
         console.open("/console/topics")

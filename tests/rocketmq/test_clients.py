@@ -26,7 +26,7 @@ from tests.support.waiting import wait_for
 pytestmark = pytest.mark.long
 
 MARKS = {"python": [], "node": [pytest.mark.needs_npm], "java": [pytest.mark.needs_java]}
-IN_CI = {("python", "open"), ("java", "signed")}
+IN_CI = {("python", "signed")}
 TOPICS = {"orders": {}, "fifo": {"order": "key"}, "later": {}, "urgent": {"priority": True}, "halves": {}, "jobs": {}}
 NUMBERS = count()
 

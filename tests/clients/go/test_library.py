@@ -12,7 +12,7 @@ from tests.support import toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.gateways import running_gateways
 from tests.support.hidden import hidden_cluster
-from tests.support.nodes import Cluster
+from tests.support.nodes import QUICK_CHECK_SETTINGS, Cluster
 from tests.support.servers import MariaDb, MySql
 
 pytestmark = [pytest.mark.needs_go, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
@@ -47,12 +47,20 @@ def mariadb():
         yield f"127.0.0.1:{server.port}"
 
 
-@pytest.mark.parametrize(
-    "skipped", ["^TestAlone|^Test/^mysql", pytest.param("^TestAlone", marks=pytest.mark.soak)], ids=["most", "all"]
-)
-def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb, skipped):
-    servers = {"TEST_POSTGRES": f"127.0.0.1:{postgres.port}", "TEST_MARIADB": mariadb}
-    go_test(f"-test.skip={skipped}", cluster.addresses, **servers)
+@pytest.fixture
+def databases(postgres, mariadb):
+    return {"TEST_POSTGRES": f"127.0.0.1:{postgres.port}", "TEST_MARIADB": mariadb}
+
+
+def test_on_one_node_and_most_databases(go_test, databases, tmp_path):
+    with Cluster.create(tmp_path, node_count=1, settings=QUICK_CHECK_SETTINGS) as own:
+        own.start()
+        go_test("-test.skip=^TestAlone|^Test/^mysql", own.addresses, **databases)
+
+
+@pytest.mark.soak
+def test_on_three_nodes_and_each_database(go_test, cluster, databases):
+    go_test("-test.skip=^TestAlone", cluster.addresses, **databases)
 
 
 @pytest.mark.parametrize("name", ["TestAloneReadOnlyServer", "TestAloneReadOnlyUnderHandler"])

@@ -28,6 +28,8 @@ from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_java, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
 RUN_S = 180
+IN_CI = "!soak"
+"""JUnit's tag expression for the classes that CI runs."""
 GUIDE = toolchains.ROOT / "docs/guides/java.md"
 HOSTS = java.PROGRAMS / "src/main/resources/hosts"
 
@@ -77,7 +79,8 @@ def assert_junit_passes(boot, classes, cluster, server, more_classes=None, filte
 @pytest.mark.parametrize(
     ("boot", "database", "tags"),
     [
-        (java.BOOT_4, Postgres, ""),
+        (java.BOOT_4, Postgres, IN_CI),
+        pytest.param(java.BOOT_4, Postgres, "", marks=pytest.mark.soak),
         pytest.param(java.BOOT_3, MariaDb, "!any-platform", marks=pytest.mark.soak),
         pytest.param(java.BOOT_3, Postgres, "", marks=pytest.mark.soak),
         pytest.param(java.BOOT_4, MariaDb, "", marks=pytest.mark.soak),
@@ -91,7 +94,7 @@ def test_the_situations_and_the_starter(cluster, boot, database, tags, tmp_path)
     if boot == java.BOOT_4:
         # These do not depend on the database. Maven has run the first two under Boot 3.
         other_classes += " TestMode Interceptor Sending Flush"
-    if (boot, database) == (java.BOOT_4, Postgres):
+    if tags == IN_CI:
         other_classes += " Guide"  # Only once, because its topics have fixed names.
         prepare_guide(boot, cluster, tmp_path)
     filters = [f"--include-tag={tags}"] if tags else []

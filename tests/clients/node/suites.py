@@ -3,8 +3,8 @@
 from tests.support import nodejs, toolchains
 from tests.support.servers import Postgres
 
-SLOW_SUITES = ["blocks"]
-"""These wait for locks and delays, and so belong to the soak tier."""
+SLOW_SUITES = ["blocks", "flushes", "managed", "production", "renames"]
+"""These belong to the soak tier. The first waits for locks, and the conformance suite has the others' subjects too."""
 
 
 def suites_for(server) -> list[str]:

@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.time.Duration;
 import java.util.ArrayList;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -15,6 +16,7 @@ import tallymq.TallyClient;
 import tallymq.TallyException;
 
 /** A flush is true only if no message of an ended transaction waits for a check. */
+@Tag("soak")
 class FlushTest {
     private static final Duration LONG = Duration.ofMinutes(1);
     private static final String SHORT_CALLS = "tallymq.timeout=3s";

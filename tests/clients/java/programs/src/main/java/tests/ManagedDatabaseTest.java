@@ -15,6 +15,7 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import javax.sql.DataSource;
 import org.aopalliance.intercept.MethodInterceptor;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -29,6 +30,7 @@ import tallymq.Subscription;
 import tallymq.TallyClient;
 
 /** Read-only servers and roles. The conformance suite has a real failover, on HikariCP. */
+@Tag("soak")
 class ManagedDatabaseTest {
     private static final String READ_ONLY_SESSION = App.ON_POSTGRES
             ? "SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY"

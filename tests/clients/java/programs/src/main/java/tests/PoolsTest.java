@@ -25,6 +25,7 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import javax.sql.DataSource;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -45,6 +46,7 @@ import tallymq.internal.tables.Pool;
 import tallymq.spring.TallyListener;
 
 /** The pools that the guide names. */
+@Tag("soak")
 class PoolsTest {
     @ParameterizedTest
     @CsvSource({

@@ -12,6 +12,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -23,6 +24,7 @@ import tallymq.ListenerInterceptor;
 import tallymq.spring.TallyListener;
 
 /** What the conformance suite's production level does not ask. */
+@Tag("soak")
 class ProductionTest {
     static class Hanging extends ListenerTest.Recording {
         final CompletableFuture<Boolean> woken = new CompletableFuture<>();

@@ -15,6 +15,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.availability.ApplicationAvailabilityBean;
 import org.springframework.boot.availability.AvailabilityChangeEvent;
@@ -28,6 +29,7 @@ import tallymq.TallyException;
 import tallymq.spring.TallyListener;
 
 /** A default group that is new to a topic, whose messages the inbox has under another group. */
+@Tag("soak")
 class RenameTest {
     private static final String CUT = App.ON_POSTGRES
             ? "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(3) WHERE ? <> '-'"
