@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.clocks import clock_at
 
-pytestmark = pytest.mark.needs_faketime
+pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
 
 # Python waits for the GIL in this way.
 TIMED_WAIT = """

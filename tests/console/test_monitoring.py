@@ -9,7 +9,7 @@ from tallymq import Tally
 from tests.console.browser import MARKUP
 from tests.support.waiting import wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.needs_chromium]
+pytestmark = [pytest.mark.soak, pytest.mark.needs_chromium]
 
 
 def box(console, kind, name):
@@ -21,7 +21,6 @@ def reload_until(console, path, locator):
     wait_for(str(locator), lambda: console.open(path) or locator.count(), 120, pause_s=1)
 
 
-@pytest.mark.soak
 def test_empty_pages_say_what_to_do(console):
     console.open("/")
     console.shows("There is no traffic yet")
@@ -35,7 +34,6 @@ def test_empty_pages_say_what_to_do(console):
     console.fails(400, "choose one of 5, 15, 60")
 
 
-@pytest.mark.soak
 def test_the_map_shows_flows_and_failures_and_its_switches_work(console, cluster):
     cluster.create_topic("orders")
     with Tally(cluster.url, timeout_s=60) as tally:
@@ -68,7 +66,6 @@ def test_the_map_shows_flows_and_failures_and_its_switches_work(console, cluster
     expect(box(console, "consumer", "billing")).not_to_contain_text("Paused")
 
 
-@pytest.mark.soak
 def test_the_overview_charts_the_traffic_and_reports_a_lost_node_without_a_reload(console, cluster):
     cluster.create_topic("charted")
     chart = console.main.get_by_role("img", name=re.compile(r"60 minutes: stored up to (?!0,)"))

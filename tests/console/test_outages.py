@@ -64,7 +64,6 @@ def test_a_new_leader_never_reports_that_no_group_is_behind(console, cluster, ap
     wait_for("the lag", is_measured)
 
 
-@pytest.mark.soak
 def test_a_removed_node_says_so_and_calls_no_other_down(console, cluster, api):
     removed = cluster.nodes[1]
     api.call(f"DELETE /nodes/{removed.name}")

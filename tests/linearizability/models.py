@@ -11,7 +11,7 @@ BUILD_S = 600
 
 
 def go(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Runs the Go tool in the models' folder."""
+    """Run the Go tool in the models' folder. Unlike `toolchains.go` it keeps inlining: a check can take minutes."""
     program = find_program("go") or "go"
     path = os.pathsep.join((str(Path(program).parent), os.environ.get("PATH", os.defpath)))
     return subprocess.run(

@@ -242,7 +242,6 @@ def test_push_consumers_filter_keep_the_order_retry_and_leave_dead_letters(world
     assert not world.tally.admin.list_dead_letters(world.full("ordered"), world.full("fifo"))
 
 
-@pytest.mark.sample(3)
 def test_another_producer_decides_for_one_that_was_killed(world):
     topic = world.name("orphans")
     world.tally.admin.create_topic(world.full("orphans"))

@@ -26,6 +26,8 @@ NUMBER_BYTES = 12
 
 enabled = False
 """Set by conftest.py for the tests of CI. Soak tests, fault tests and benchmarks always start a new interpreter."""
+_starting_server = threading.Lock()
+"""`functools.cache` would let each of several threads start a server."""
 
 
 @functools.cache
@@ -120,8 +122,10 @@ def start(
         command = [sys.executable, "-P", *words]
         return subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, env=environment, cwd=folder)
     ours, theirs = socket.socketpair()
+    with _starting_server:
+        server = _fork_server(modules, copy)
     with theirs:
-        socket.send_fds(_fork_server(modules, copy), [b"."], [each.fileno() for each in (theirs, *streams)])
+        socket.send_fds(server, [b"."], [each.fileno() for each in (theirs, *streams)])
     request = {"arguments": words, "environment": dict(environment), "folder": str(folder or Path.cwd())}
     ours.sendall(json.dumps(request).encode() + b"\n")
     return Fork(words, ours)

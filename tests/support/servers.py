@@ -234,8 +234,8 @@ class MariaDb(Server):
 
     def connect(self) -> pymysql.Connection[pymysql.cursors.Cursor]:
         """Open an autocommit connection."""
-        # With TLS, PyMySQL would load the system's certificates for each connection.
         place = {"host": "127.0.0.1", "port": self.port, "user": "root", "database": "bank"}
+        # With TLS, PyMySQL would load the system's certificates for each connection.
         return pymysql.connect(**place, autocommit=True, connect_timeout=5, ssl_disabled=True)
 
     def is_ready(self) -> bool:

@@ -64,7 +64,7 @@ def run_go_tool(folder: Path, program: str, *arguments: str, **environment: str)
     """Run a program that compiles Go packages, and return its output. Raises RuntimeError.
 
     With a cold cache, compiling the dependencies takes longer than the tests. So that it happens only once, all callers
-    use the race detector's build of each package, and take turns.
+    use the race detector's build of each package, and take turns. A higher GOGC saves a third of staticcheck's time.
     """
     with exclusive("go"):
         return run(folder, program, *arguments, GOFLAGS=f"{GO_FLAGS} -race", GOGC="400", **environment)

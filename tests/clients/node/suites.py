@@ -4,7 +4,7 @@ from tests.support import nodejs, toolchains
 from tests.support.servers import Postgres
 
 SLOW_SUITES = ["blocks", "flushes", "managed", "production", "renames"]
-"""These belong to the soak tier. The first waits for locks, and the conformance suite has the others' subjects too."""
+"""These take longer than CI has time for, and so belong to the soak tier."""
 
 
 def suites_for(server) -> list[str]:
