@@ -57,7 +57,7 @@ def go(folder: Path, *arguments: str, **environment: str) -> str:
 
 def pinned_go_tool(name: str) -> str:
     """Build one of the tools that the Go library pins, and return its path."""
-    return run(GO_LIBRARY / "tools", "go", "tool", "-n", name, GOFLAGS=GO_FLAGS).strip()
+    return run(GO_LIBRARY / "tools", "go", "tool", "-n", name, GOFLAGS="-buildvcs=false").strip()
 
 
 def run_go_tool(folder: Path, program: str, *arguments: str, **environment: str) -> str:

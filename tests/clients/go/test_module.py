@@ -10,17 +10,7 @@ from functools import partial
 
 import pytest
 
-from tests.support.toolchains import (
-    EXAMPLES,
-    GO_FLAGS,
-    GO_LIBRARY,
-    GO_MODULE,
-    ROOT,
-    go,
-    pinned_go_tool,
-    run,
-    run_go_tool,
-)
+from tests.support.toolchains import EXAMPLES, GO_LIBRARY, GO_MODULE, ROOT, go, pinned_go_tool, run, run_go_tool
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.needs_go
@@ -51,7 +41,7 @@ def test_the_participant_of_the_guide_is_the_one_that_the_unit_tests_run():
 
 
 def test_the_generated_files_are_fresh(tmp_path):
-    run(GO_LIBRARY, "sh", "generate.sh", str(tmp_path), PYTHON=sys.executable, GOFLAGS=GO_FLAGS)
+    run(GO_LIBRARY, "sh", "generate.sh", str(tmp_path), PYTHON=sys.executable, GOFLAGS="-buildvcs=false")
     generated = [path.relative_to(tmp_path) for path in tmp_path.rglob("*") if path.is_file()]
     stale = [str(name) for name in generated if (tmp_path / name).read_bytes() != (GO_LIBRARY / name).read_bytes()]
     assert generated
