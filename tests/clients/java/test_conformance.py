@@ -11,8 +11,8 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_java, pytest.mark.needs_postgr
 @pytest.mark.parametrize(
     ("boot", "transactions", "database"),
     [
-        (BOOT_4, "jpa", "postgresql"),
-        pytest.param(BOOT_4, "jdbc", "postgresql", marks=pytest.mark.soak),
+        (BOOT_4, "jdbc", "postgresql"),
+        pytest.param(BOOT_4, "jpa", "postgresql", marks=pytest.mark.soak),
         pytest.param(BOOT_3, "jpa", "postgresql", marks=pytest.mark.soak),
         pytest.param(BOOT_3, "jdbc", "mariadb", marks=pytest.mark.soak),
         pytest.param(BOOT_4, "jpa", "mariadb", marks=pytest.mark.soak),
