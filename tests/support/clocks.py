@@ -1,4 +1,7 @@
-"""Environments in which libfaketime moves a program's wall clock. Its monotonic clock stays right."""
+"""Environments in which libfaketime moves a program's wall clock. Its monotonic clock stays right.
+
+Give a node one before it starts: `node.environment = clock_at(moment)`. Such a node is never forked.
+"""
 
 import time
 from datetime import datetime
@@ -11,7 +14,7 @@ def clock_at(moment: datetime) -> dict[str, str]:
 
 
 def clock_following(file: Path) -> dict[str, str]:
-    """Return the environment in which a program's wall clock follows `set_clock`, within a second."""
+    """Return the environment in which a program's wall clock follows `set_clock`, within two seconds."""
     return _faketime() | {"FAKETIME_TIMESTAMP_FILE": str(file), "FAKETIME_CACHE_DURATION": "1"}
 
 
