@@ -19,7 +19,7 @@
     <dependency>
       <groupId>example.tallymq</groupId>
       <artifactId>tallymq-spring-boot-starter</artifactId>
-      <version>0.11.0</version>
+      <version>0.12.0</version>
     </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>

@@ -4,7 +4,7 @@
   <parent>
     <groupId>example.tallymq</groupId>
     <artifactId>tallymq-parent</artifactId>
-    <version>0.11.0</version>
+    <version>0.12.0</version>
   </parent>
   <artifactId>tallymq-spring-boot-starter</artifactId>
   <description>TallyMQ for Spring Boot 3.5 and 4</description>

@@ -4,7 +4,7 @@
   <parent>
     <groupId>example.tallymq</groupId>
     <artifactId>tallymq-parent</artifactId>
-    <version>0.11.0</version>
+    <version>0.12.0</version>
     <relativePath>../../../../clients/java</relativePath>
   </parent>
   <artifactId>tallymq-test-programs</artifactId>
@@ -32,7 +32,7 @@
     <dependency>
       <groupId>example.tallymq</groupId>
       <artifactId>tallymq-spring-boot-starter</artifactId>
-      <version>0.11.0</version>
+      <version>0.12.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
