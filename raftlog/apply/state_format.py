@@ -22,6 +22,8 @@ in every later format without change, so no data is migrated.
 - 17: groups that have left a topic (version 19). An older version would keep their cursors, and lose their epochs.
 - 18: the setters of filters, inherited redrives and bounded replay epochs (version 20). An older version would lose
   them. It would then apply a consumer's filter to all, and deliver other messages than the other replicas.
+- 19: messages that were appended again in a new replay epoch (version 21). An older version would deliver them in the
+  group's former epoch.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery keeps it, or raises it to 9 or
 12; see `txn.epochs.begin`.
@@ -42,6 +44,7 @@ from tallymq.txn.model.types import (
     POSTPONING_VERSION,
     PURGED_SPANS_VERSION,
     PURGES_VERSION,
+    REDELIVERY_CHECKS_VERSION,
     REFUNDS_VERSION,
     SHIPMENTS_VERSION,
     TIME_STEPS_VERSION,
@@ -62,7 +65,8 @@ POSTPONING_FORMAT = 15
 TURNS_FORMAT = 16
 DEPARTURES_FORMAT = 17
 FILTER_SETTERS_FORMAT = 18
-STATE_FORMAT_MAX = FILTER_SETTERS_FORMAT
+REDELIVERY_CHECKS_FORMAT = 19
+STATE_FORMAT_MAX = REDELIVERY_CHECKS_FORMAT
 STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
 _FORMAT_BY_VERSION = {
@@ -76,6 +80,7 @@ _FORMAT_BY_VERSION = {
     TURNS_VERSION: TURNS_FORMAT,
     DEPARTURES_VERSION: DEPARTURES_FORMAT,
     FILTER_SETTERS_VERSION: FILTER_SETTERS_FORMAT,
+    REDELIVERY_CHECKS_VERSION: REDELIVERY_CHECKS_FORMAT,
 }
 _FORMAT = struct.Struct("<I")
 _WRITES_MAX = 100

@@ -10,7 +10,7 @@ from typing import Protocol
 
 import msgspec
 
-STATE_MACHINE_VERSION = 20
+STATE_MACHINE_VERSION = 21
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
 is stamped with the lowest version that can apply it (`versions.machine_version`). What each version added:
 
@@ -39,6 +39,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   where another stands, and a replay epoch can end before the queue does. A topic stores when it was created and
   whether its retention is explicit, and a mirror's copy whether it was published outside a transaction.
   A reapplied message stays a repair when it is redriven, and a redriven message stores where it first stood.
+- 21: finished messages can be appended again in a new replay epoch, and overtaken ones are left out.
 """
 MACHINE_VERSION_MIN = 19
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -62,6 +63,7 @@ REAPPLY_MARKS_VERSION = 20
 REDRIVE_DISTANCES_VERSION = 20
 CREATION_TIMES_VERSION = 20
 UNREAD_VERSION = 20
+REDELIVERY_CHECKS_VERSION = 21
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -172,7 +172,9 @@ def test_a_snapshot_raises_the_format_and_never_lowers_it(sender: int, receiver:
     assert state_format.format_of(pair.b.store) == 9
 
 
-@pytest.mark.parametrize(("version", "number"), [(12, 10), (13, 11), (16, 14), (17, 15), (18, 16), (19, 17), (20, 18)])
+@pytest.mark.parametrize(
+    ("version", "number"), [(12, 10), (13, 11), (16, 14), (17, 15), (18, 16), (19, 17), (20, 18), (21, 19)]
+)
 def test_a_version_raises_the_format_beyond_what_the_release_before_it_opens(monkeypatch, version, number) -> None:
     store, replica = of_five()
     replica.apply(6, 1, entry(RaiseVersion(version)))
