@@ -41,7 +41,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   A reapplied message stays a repair when it is redriven, and a redriven message stores where it first stood.
 - 21: finished messages can be appended again in a new replay epoch, and overtaken ones are left out.
 """
-MACHINE_VERSION_MIN = 19
+MACHINE_VERSION_MIN = 20
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
 other command, so only what is newer needs a check (`service.core.upgrade`)."""
 

@@ -23,11 +23,10 @@ from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
-from tallymq.service.core.upgrade import enable_version, is_supported, require_version
 from tallymq.txn.consumption.group_options import has_consumers_filter
 from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.model.commands import UpdateGroup
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION, FilterSetter
+from tallymq.txn.model.types import FilterSetter
 from tallymq.txn.queries import lookup
 
 HOLD_S = 1.5
@@ -125,7 +124,6 @@ class FilterClaims:
         await cluster.catch_up(cluster.metadata)
         if (group, topic) in self._holds and not is_same(wanted, self._current((group, topic))):
             return
-        await require_version(cluster, cluster.metadata, FILTER_SETTERS_VERSION)
         async with self.changing(group, topic, wanted):
             if update := mirrored_update(self._group(group), filter_update(group, topic, wanted), time_ms):
                 await ensure_in_metadata(cluster, group)
@@ -134,10 +132,9 @@ class FilterClaims:
                 await self._until_copied(group)
 
     async def store(self, update: UpdateGroup, setter: FilterSetter) -> None:
-        """Commit an update within `changing`, with the filter's setter once the cluster stores it. Raises Refused."""
+        """Commit an update within `changing`, with the filter's setter. Raises Refused."""
         cluster = self._cluster
-        if await enable_version(cluster, cluster.metadata, FILTER_SETTERS_VERSION):
-            update = with_setter(self._group(update.name), update, setter, cluster.metadata.clock_ms)
+        update = with_setter(self._group(update.name), update, setter, cluster.metadata.clock_ms)
         await cluster.require(cluster.metadata, update)
 
     @asynccontextmanager
@@ -160,13 +157,11 @@ class FilterClaims:
             await asyncio.sleep(POLL_S)
 
     def _is_claimed(self, key: _Key, wanted: Filter) -> bool:
-        """Return whether a consumer's filter is stored, together with its setter if the cluster can store that."""
+        """Return whether a consumer's filter is stored, together with its setter."""
         group, topic = key
         info = self._group(group)
-        if not is_same(wanted, group_filter(info, topic)):
-            return False
-        cluster = self._cluster
-        return not (lacks_setter(info, topic) and is_supported(cluster, cluster.metadata, FILTER_SETTERS_VERSION))
+        # Stored data: a filter from before `FILTER_SETTERS_VERSION` has no setter.
+        return is_same(wanted, group_filter(info, topic)) and not lacks_setter(info, topic)
 
     async def _until_copied(self, group: str) -> None:
         if (info := self._group(group)) is not None:

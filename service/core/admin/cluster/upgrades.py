@@ -10,14 +10,10 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import about_to_change
 from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.model.commands import RaiseVersion
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION, REDELIVERY_CHECKS_VERSION, STATE_MACHINE_VERSION
+from tallymq.txn.model.types import REDELIVERY_CHECKS_VERSION, STATE_MACHINE_VERSION
 from tallymq.txn.queries.cross_shard import recorded_version
 
 FEATURES_BY_VERSION = {
-    FILTER_SETTERS_VERSION: (
-        "filters that end with their consumers, mirrored filters, the deletion of mirrored groups, `group start`, "
-        "`group reset --until`, and an explicit retention of 7d"
-    ),
     REDELIVERY_CHECKS_VERSION: "`reconcile --repair` and `group reset --until`",
 }
 """What waits for each state machine version above the minimum, in an operator's words."""

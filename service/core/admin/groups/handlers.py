@@ -46,7 +46,7 @@ from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.filter_claims import FilterClaims
 from tallymq.service.core.consume.groups import admit_group, deletion_of, ensure_in_metadata, is_unknown_to_metadata
 from tallymq.service.core.consume.groups import put_group as to_command
-from tallymq.service.core.errors import Error, Refused, ignoring
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.leaderless import ELECTION_WAIT_MS
 from tallymq.service.core.queries.replica_queries import (
@@ -60,14 +60,14 @@ from tallymq.service.core.queries.replica_queries import (
 )
 from tallymq.service.core.queries.watching import catch_up_followers, poll_until, wait_until
 from tallymq.service.core.tasks import wait_up_to
-from tallymq.service.core.upgrade import is_supported, require_version
+from tallymq.service.core.upgrade import require_version
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.metadata.mirror import following
 from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo, TopicInfo
 from tallymq.txn.model.commands import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy, UpdateGroup
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import DeadLettersDropped, Done
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION, FilterSetter, GroupOptions, Reset, TopicPolicy
+from tallymq.txn.model.types import FilterSetter, GroupOptions, Reset, TopicPolicy
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup, resets
 
@@ -280,8 +280,6 @@ class GroupAdmin:
             require_not_copied(metadata.view, name)
             await self._require_unused(name)
             mirrors = [each.name for each in following(reading(metadata.view), name)]
-            if mirrors:
-                await require_version(self._cluster, metadata, FILTER_SETTERS_VERSION)
             command = DeleteGroup(name, leaves_mirrors=bool(mirrors))
             # The group existed a moment ago, so a rejection only means that a concurrent call deleted it.
             await self._cluster.ask(metadata, command)
@@ -353,8 +351,7 @@ class GroupAdmin:
     def _visible(self, principal: Principal, info: GroupInfo) -> GroupInfo:
         """Return a group without its settings and options for topics that the caller may not see."""
         shows = partial(self._authorizer.shows, principal, "topic")
-        if is_supported(self._cluster, self._cluster.metadata, FILTER_SETTERS_VERSION):
-            info = with_default_setters(info)
+        info = with_default_setters(info)
         return replace(
             info,
             policies=tuple(each for each in info.policies if shows(each.topic)),
@@ -425,17 +422,15 @@ class GroupAdmin:
                         topics[group][topic] = is_started or topics[group].get(topic, False)
 
         await catch_up_followers(cluster, cluster.shards.values())
+        _, missing = await cluster.query_available(read, [*cluster.shards.values()])
         outlines = {}
-        # A node of the last release does not know the query.
-        with ignoring(Error.UPGRADE_UNFINISHED):
-            _, missing = await cluster.query_available(read, [*cluster.shards.values()])
-            room_bytes = OUTLINES_BYTES_MAX
-            for info in groups:
-                group = group_of(info, [*topics[info.name], *(policy.topic for policy in info.policies)])
-                outline = GroupOutline(group, topics[info.name], missing)
-                if (size := len(msgpack.encode(outline))) <= room_bytes:
-                    outlines[info.name] = outline
-                    room_bytes -= size
+        room_bytes = OUTLINES_BYTES_MAX
+        for info in groups:
+            group = group_of(info, [*topics[info.name], *(policy.topic for policy in info.policies)])
+            outline = GroupOutline(group, topics[info.name], missing)
+            if (size := len(msgpack.encode(outline))) <= room_bytes:
+                outlines[info.name] = outline
+                room_bytes -= size
         return outlines
 
     async def _positions(self, name: str) -> tuple[list[tuple[QueueInfo, GroupQueueInfo]], list[int]]:

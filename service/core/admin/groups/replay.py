@@ -26,9 +26,9 @@ from tallymq.service.core.queries.replica_queries import reset_plans
 from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.upgrade import require_support, require_version
+from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
-from tallymq.txn.model.types import GROUP_STARTS_VERSION, Reset
+from tallymq.txn.model.types import Reset
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import resets
 
@@ -59,7 +59,6 @@ class ReplayAdmin:
         topic = self._cluster.topic(request.topic)
         plans = as_planned(request, await self._plan(request, topic, request.target))
         if request.bound:
-            require_support(self._cluster, metadata, GROUP_STARTS_VERSION)
             plans = bounded(plans, await self._plan(request, topic, request.bound))
         command = begin_command(request, topic, plans, principal.name)
         if request.dry_run:

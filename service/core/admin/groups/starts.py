@@ -10,10 +10,9 @@ from tallymq.service.core.admin.groups.handlers import GroupAdmin, find_group
 from tallymq.service.core.admin.groups.readers import Readers
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.queries.watching import wait_until
-from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import UpdateGroup
-from tallymq.txn.model.types import GROUP_STARTS_VERSION, GroupOptions
+from tallymq.txn.model.types import GroupOptions
 from tallymq.txn.queries import resets
 
 log = structlog.get_logger("tallymq.service.core.admin.groups")
@@ -39,7 +38,6 @@ class StartAdmin:
         cluster = self._cluster
         metadata = cluster.metadata
         await cluster.catch_up(metadata)
-        require_support(cluster, metadata, GROUP_STARTS_VERSION)
         info = cluster.topic(topic)
         if earlier_start(metadata.view, group, topic, like):
             start = Start(is_repeat=True)
@@ -48,7 +46,6 @@ class StartAdmin:
             other = await self._party(like, info)
             start = plan_start(metadata.view, info, await self._party(group, info), other)
             if not dry_run:
-                await require_version(cluster, metadata, GROUP_STARTS_VERSION)
                 await self._groups.update_group(principal, UpdateGroup(group, GroupOptions(topic), ()), create=True)
                 await cluster.require(metadata, begin_command(group, info, other, principal.name))
                 log.info("group starts like another", group=group, topic=topic, like=like, by=principal.name)
