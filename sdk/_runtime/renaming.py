@@ -1,15 +1,16 @@
-"""Keeps a renamed service from applying the messages of a topic a second time.
+"""Keeps a renamed service from repeating or skipping the messages of a topic.
 
 A consumer's group defaults to the service's name. Under a new name the group would start at the beginning of the topic,
-and the inbox rows of the old group would not apply to it.
+and the inbox rows of the old group would not apply to it. A group that starts at the latest message would skip the old
+group's backlog instead.
 
 The check must end before the consumer subscribes. That gives the group a position, and the broker never calls it new
 again.
 
 The inbox has no index by topic and may be huge, so every query is a bounded read of its primary key, (consumer_group,
 message_id). The check skips from group to group, and reads the first rows of each. That settles a small group. For a
-larger one, it looks up the ids of the messages that the consumer would get first, and asks whether the group has pruned
-rows of the topic.
+larger one, it asks the broker whether that group has read the topic. The client may have no grant to ask, so it then
+looks up the ids of the topic's first messages, and asks whether the group has pruned rows of the topic.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from collections.abc import Collection, Generator, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple
 
 from tallymq._consume.broadcast import READ, first_read
 from tallymq._consume.received import message_of
@@ -52,10 +54,19 @@ class CheckPostponed(Unavailable):
 
     def __init__(self, spec: ConsumerSpec, absent: str) -> None:
         super().__init__(
-            f"The consumer of {spec.topic!r} waits for the {absent}, to check that group {spec.group!r} would apply "
-            "no message a second time.",
+            f"The consumer of {spec.topic!r} waits for the {absent}, to check that group {spec.group!r} would "
+            "neither repeat nor skip messages.",
             hint="A consumer with its own group= needs no such check.",
         )
+
+
+class _Started(NamedTuple):
+    """The broker's answer about one group."""
+
+    topics: set[str]
+    """The topics that the group has begun to read."""
+    is_complete: bool
+    """False if an outage hides some of them."""
 
 
 class RenameCheck:
@@ -64,10 +75,8 @@ class RenameCheck:
     def __init__(self, cluster: ClusterAccess, executor: Executor) -> None:
         self._cluster = cluster
         self._executor = executor
-        self._started: set[str] | None = None
-        """The topics that the default group has begun to read. None until the broker was asked."""
-        self._is_complete = False
-        """Whether the broker's answer covers all shards."""
+        self._started: dict[str, _Started] = {}
+        """The broker's answers, by group."""
 
     async def require_same_name(
         self, spec: ConsumerSpec, own: Collection[str], timeout_s: float, *, has_database: bool
@@ -80,49 +89,63 @@ class RenameCheck:
         source = _inbox_to_check(spec)
         if source is None:
             return
-        if self._started is None:
-            self._started = await self._started_topics(spec.group, min(ASK_S_MAX, timeout_s / 2))
-        if spec.topic in self._started:
+        started = await self._ask_broker(spec.group, timeout_s / 2)
+        if spec.topic in started.topics:
             return
         if not has_database:
             raise CheckPostponed(spec, "database")
         other = await self._other_group(source, spec, own, timeout_s / 2)
         if not other:
             return
-        if not self._is_complete:
+        if not started.is_complete:
             # The group may have run before, and all its rows may have been pruned.
             raise CheckPostponed(spec, "broker")
         raise ConfigurationError(
             f"This database has applied messages of {spec.topic!r} as group {other!r}. The service's group "
-            f"{spec.group!r} is new to the topic and would apply them again, so its consumer was not started.",
+            f"{spec.group!r} is new to the topic and would repeat or skip some, so its consumer was not started.",
             hint=f'Give the consumer group="{other}" to continue, or group="{spec.group}" if it does other work. '
             "After a rename, keep the client's own old group= too: see rule 6 in docs/rules.md.",
         )
 
-    async def _started_topics(self, group: str, timeout_s: float) -> set[str]:
-        request = pb.GetGroupRequest(name=group)
-        try:
-            reply = await self._cluster.call(ADMIN + "GetGroup", request, pb.GetGroupReply, timeout_s)
-        except TallyError as error:
-            # The group is unknown, or this client has no grant for it and so cannot have used it.
-            self._is_complete = error.definite and not error.retryable
-            return set()
-        self._is_complete = not reply.missing_shards
-        return {each.topic for each in reply.group.queues if not each.unstarted}
+    async def _ask_broker(self, group: str, timeout_s: float) -> _Started:
+        if group not in self._started:
+            request = pb.GetGroupRequest(name=group)
+            try:
+                reply = await self._cluster.call(
+                    ADMIN + "GetGroup", request, pb.GetGroupReply, min(ASK_S_MAX, timeout_s)
+                )
+            except TallyError as error:
+                # A final refusal says that the group is unknown, or that this client has no grant for it.
+                self._started[group] = _Started(set(), is_complete=error.definite and not error.retryable)
+            else:
+                topics = {each.topic for each in reply.group.queues if not each.unstarted}
+                self._started[group] = _Started(topics, is_complete=not reply.missing_shards)
+        return self._started[group]
 
     async def _other_group(self, source: Source, spec: ConsumerSpec, own: Collection[str], timeout_s: float) -> str:
         """Return a group that has applied messages of the topic, or "" if none has or the consumer's own group has."""
         found = await self._query(source, spec, lambda _dialect: _read_first_rows(spec, own), timeout_s)
+        answers = {
+            group: await self._ask_broker(group, timeout_s / 2)
+            for group, has_applied in found.items()
+            if has_applied is None
+        }
+        found |= {group: True for group, answer in answers.items() if spec.topic in answer.topics}
         if large := [group for group, has_applied in found.items() if has_applied is None]:
             ids = await self._first_ids(spec, timeout_s / 2)
             found |= await self._query(source, spec, partial(_look_up, spec.topic, large, ids), timeout_s / 2)
         if found.get(spec.group):
             return ""
-        return next((group for group, has_applied in found.items() if has_applied), "")
+        other = next((group for group, has_applied in found.items() if has_applied), "")
+        if not other and not all(answer.is_complete for group, answer in answers.items() if group != spec.group):
+            raise CheckPostponed(spec, "broker")
+        return other
 
     async def _first_ids(self, spec: ConsumerSpec, timeout_s: float) -> list[str]:
         """Return the ids of the first messages that a new group would get. The read gives the group no position."""
         request = first_read(spec)
+        # A group that starts at the latest message would get none, so take the oldest ones.
+        request.start_at_earliest = spec.from_start or not spec.start_at_ms
         request.records_max = schema.IDS_MAX
         reply = await self._cluster.call(READ, request, messaging_pb2.ReadReply, timeout_s)
         return [
@@ -145,7 +168,7 @@ class RenameCheck:
 
 
 def _inbox_to_check(spec: ConsumerSpec) -> Source | None:
-    if not spec.has_default_group or spec.source is None or not (spec.from_start or spec.start_at_ms):
+    if not spec.has_default_group or spec.source is None:
         return None
     try:
         return without_sessions(spec.source)

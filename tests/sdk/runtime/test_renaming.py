@@ -1,4 +1,4 @@
-"""A service that starts on its old database under a new name applies no message again."""
+"""A service that starts on its old database under a new name neither repeats nor skips a message."""
 
 import sqlite3
 import threading
@@ -9,6 +9,7 @@ import pytest
 from tallymq import ConfigurationError, Tally, Unavailable
 from tallymq._runtime import renaming
 from tallymq._runtime.renaming import ROWS_MAX
+from tallymq.exceptions import refusal_error
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.sdk.adapter_clients import Running, only, publish
 from tests.support.sdk.banks import ask, balance
@@ -30,9 +31,9 @@ def credit(message, db):
 def consume(place, path):
     """Return a function that runs a service, lets it apply one new transfer of 100, and returns the balance."""
 
-    def run(name, group=""):
+    def run(name, group="", start_at="earliest"):
         with Tally(place.url, service=name, database=f"sqlite:///{path}") as tally:
-            tally.consumer("transfers", group=group)(credit)
+            tally.consumer("transfers", group=group, start_at=start_at)(credit)
             tally.start()
             tally.publish("transfers", 100)
             place.wait_until_idle()
@@ -57,6 +58,17 @@ def test_a_renamed_service_does_not_apply_its_topic_again(consume):
     assert consume("new", group="old") == 1200
     assert consume("new", group="new") == 1500
     assert consume("new") == 1600
+
+
+def test_a_renamed_service_that_starts_at_the_latest_message_does_not_skip_its_backlog(consume):
+    consume("old", start_at="latest")
+    with pytest.raises(ConfigurationError, match='group="old" to continue'):
+        consume("new", start_at="latest")
+
+
+def test_a_new_service_starts_at_the_latest_message_beside_a_large_group_of_another_topic(path, consume):
+    fill(path, "audit")
+    assert consume("bank", start_at="latest") == 1100
 
 
 def test_a_group_that_was_created_in_advance_is_new_too(place, consume):
@@ -198,15 +210,47 @@ def fill(path, group, count=2 * ROWS_MAX):
         db.executemany("INSERT INTO tallymq_inbox VALUES (?, ?, 'clicks', 0, 0, 0)", rows)
 
 
-def test_a_rename_is_found_behind_many_rows_of_another_topic(path, consume):
+async def deny_groups(method):
+    if method == "GetGroup":
+        raise refusal_error("PERMISSION_DENIED")
+
+
+def test_the_broker_tells_of_a_large_group_that_has_not_applied_the_oldest_messages(place, path, consume):
     consume("old")
+    prune(path, "old")
     fill(path, "old")
     with pytest.raises(ConfigurationError, match='group="old" to continue'):
         consume("new")
 
 
-def test_a_rename_is_found_in_a_large_inbox_whose_rows_of_the_topic_are_pruned(path, consume):
+def test_a_new_group_waits_while_the_broker_cannot_tell_of_a_large_group(place, path):
+    fill(path, "audit")
+
+    async def without_groups(method):
+        if method == "GetGroup":
+            raise Unavailable("Shard 0 has no leader.")
+
+    place.on_call = without_groups
+    with Tally(place.url, service="bank", database=f"sqlite:///{path}", timeout_s=1) as tally:
+        tally.consumer("transfers")(credit)
+        tally.start()
+        assert names(tally, "waits for the broker")
+        place.on_call = None
+        wait_for("readiness", lambda: tally.health().is_ready)
+
+
+@pytest.mark.parametrize("start_at", ["earliest", "latest"])
+def test_a_rename_is_found_behind_many_rows_of_another_topic_without_a_grant(place, path, consume, start_at):
     consume("old")
+    fill(path, "old")
+    place.on_call = deny_groups
+    with pytest.raises(ConfigurationError, match='group="old" to continue'):
+        consume("new", start_at=start_at)
+
+
+def test_a_rename_is_found_in_a_large_inbox_whose_rows_of_the_topic_are_pruned(place, path, consume):
+    consume("old")
+    place.on_call = deny_groups
     prune(path, "old")
     fill(path, "old")
     with closing(sqlite3.connect(path)) as db, db:
@@ -256,5 +300,6 @@ async def test_a_rename_is_found_in_a_large_inbox_on_each_database(kit, place, m
             await place.until_idle(WAIT_S)
 
     await start("old")
+    place.on_call = deny_groups
     with pytest.raises(ConfigurationError, match='group="old" to continue'):
         await start("new")
