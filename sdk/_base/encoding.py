@@ -6,6 +6,7 @@ import contextlib
 import dataclasses
 import json
 import sys
+from collections.abc import Mapping
 from datetime import date, time, timedelta
 from enum import Enum
 from typing import Any
@@ -82,6 +83,9 @@ def _replacement(value: Any, encoder: Encoder | None) -> Any:  # noqa: ANN401 - 
         return serializer.to_python(value, mode="json", by_alias=True)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    # A mapping that repeats a key, such as a multidict, would lose values.
+    if isinstance(value, Mapping) and len(as_dict := dict(value)) == len(value):
+        return as_dict
     raise TypeError(f"it contains a value of type {type(value).__name__}; convert it, or give the client an encoder=")
 
 

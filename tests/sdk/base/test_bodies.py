@@ -12,11 +12,13 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path
+from types import MappingProxyType
 from typing import Annotated
 
 import aiosqlite
 import pydantic
 import pytest
+from multidict import MultiDict
 from sqlalchemy import create_engine
 from sqlalchemy.orm import sessionmaker
 
@@ -280,3 +282,13 @@ def test_a_pydantic_model_reads_a_decimal_exactly_from_a_json_number():
     assert invoice.net_amount == Decimal(long)
     assert invoice.taxes == {"vat": Decimal(long)}
     assert invoice.note == float(long)
+
+
+def test_any_mapping_encodes_as_a_dict_does() -> None:
+    body = {ID: {"price": Decimal(1)}}
+    assert encode_body(MappingProxyType({ID: MappingProxyType(body[ID])})) == encode_body(body)
+
+
+def test_a_mapping_that_repeats_a_key_is_refused() -> None:
+    with pytest.raises(TypeError, match="MultiDict"):
+        encode_body(MultiDict([("tag", 1), ("tag", 2)]))
