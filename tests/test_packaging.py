@@ -18,7 +18,7 @@ TOLD = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
 PROJECT = TOLD["project"]
 ENGINES = ("rocksdict", "pysyncobj", "msgspec", "structlog", "prometheus_client", "cryptography")
 DATABASES = ("aiomysql", "aiosqlite", "asyncpg", "django", "psycopg", "pymysql", "sqlalchemy")
-EXTRAS = (*ENGINES, *DATABASES, "lz4", "zstandard")
+EXTRAS = (*ENGINES, *DATABASES, "lz4")
 
 
 def python(*arguments: str, path: str = "") -> subprocess.CompletedProcess[str]:

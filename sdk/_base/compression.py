@@ -17,7 +17,6 @@ PLAIN_BYTES_MAX = 16 * 1024 * 1024
 
 _NUMBERS = {"zstd": messaging_pb2.COMPRESSION_ZSTD, "lz4": messaging_pb2.COMPRESSION_LZ4}
 NAMES = {number: name for name, number in _NUMBERS.items()}
-_LIBRARIES = {"zstd": ("zstandard", "ZstdDecompressor"), "lz4": ("lz4.frame", "LZ4FrameDecompressor")}
 
 
 def check_compression(name: str | None) -> None:
@@ -34,8 +33,7 @@ def compress(record: messaging_pb2.Record, name: str) -> None:
     plain = record.body
     if not COMPRESS_BYTES_MIN <= len(plain) <= PLAIN_BYTES_MAX:
         return
-    library = _library(name)
-    body = library.ZstdCompressor().compress(plain) if name == "zstd" else library.compress(plain)
+    body = _library(name).compress(plain)
     if len(body) < len(plain):
         record.body, record.plain_bytes, record.compression = body, len(plain), _NUMBERS[name]
 
@@ -58,29 +56,24 @@ def plain_body(record: messaging_pb2.Record) -> bytes:
         library = _library(name)
     except ConfigurationError as error:
         raise DecodeError(f"The body cannot be decompressed. {error.message}", hint=error.hint) from error
+    stream = library.ZstdDecompressor() if name == "zstd" else library.LZ4FrameDecompressor()
     try:
-        body = (_from_zstd if name == "zstd" else _from_lz4)(library, record.body, size)
+        body: bytes = stream.decompress(record.body, max_length=size + 1)
     except Exception as error:
         raise DecodeError(f"The body does not decompress with {name}: {error}.") from error
-    if body is None or len(body) != size:
+    if not stream.eof or len(body) != size:
         raise DecodeError(f"The body does not decompress with {name} to the {size} bytes that its producer stated.")
     return body
 
 
-def _from_zstd(library: Any, body: bytes, size: int) -> bytes | None:  # noqa: ANN401 - a module
-    # zstandard trusts a size in the frame header over `max_output_size`.
-    if library.frame_content_size(body) not in {-1, size}:
-        return None
-    plain: bytes = library.ZstdDecompressor().decompress(body, max_output_size=size)
-    return plain
-
-
-def _from_lz4(library: Any, body: bytes, size: int) -> bytes | None:  # noqa: ANN401 - a module
-    stream = library.LZ4FrameDecompressor()
-    plain: bytes = stream.decompress(body, max_length=size + 1)
-    return plain if stream.eof else None
-
-
 def _library(name: str) -> Any:  # noqa: ANN401 - a module
-    module, attribute = _LIBRARIES[name]
-    return load(module, attribute, purpose=f"Compression with {name}", install=module.partition(".")[0])
+    if name == "lz4":
+        return load("lz4.frame", "LZ4FrameDecompressor", purpose="Compression with lz4", install="lz4")
+    try:
+        from compression import zstd
+    except ImportError as error:
+        raise ConfigurationError(
+            "Compression with zstd needs the standard module compression.zstd, which this Python was built without.",
+            hint="Use a Python that was built with libzstd.",
+        ) from error
+    return zstd

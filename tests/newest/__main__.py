@@ -10,7 +10,7 @@ from tests.support.paths import ROOT
 from tests.support.toolchains import exclusive, run
 
 PROGRAMS = ("mysql-server", "postgresql", "python")
-EXTRAS = "aiomysql,aiosqlite,asyncpg,celery,django-tasks,mysqlclient,otel,psycopg,psycopg2,pymysql,sqlalchemy,zstd"
+EXTRAS = "aiomysql,aiosqlite,asyncpg,celery,django-tasks,mysqlclient,otel,psycopg,psycopg2,pymysql,sqlalchemy"
 TEST_TOOLS = (
     "fastapi", "Flask-SQLAlchemy", "grpcio-status", "httpx2", "hypothesis", "opentelemetry-sdk", "psutil",
     "psycopg-pool", "pytest", "pytest-asyncio", "pytest-xdist", "sqlmodel", "structlog",

@@ -5,10 +5,10 @@ import sqlite3
 import sys
 import threading
 from collections.abc import Callable
+from compression import zstd
 
 import lz4.frame
 import pytest
-import zstandard
 
 from tallymq import ConfigurationError, DecodeError, HalfMessage, Message, Retry, Tally
 from tallymq._base.compression import COMPRESS_BYTES_MIN, PLAIN_BYTES_MAX, plain_body
@@ -32,12 +32,12 @@ PLAIN = TEXT.encode()
 
 def zstd_stream(plain: bytes) -> bytes:
     """Compress as a streaming producer does: the frame does not state the uncompressed size."""
-    stream = zstandard.ZstdCompressor().compressobj()
+    stream = zstd.ZstdCompressor()
     return stream.compress(plain) + stream.flush()
 
 
 COMPRESS: dict[str, tuple[Callable[[bytes], bytes], ...]] = {
-    "zstd": (zstandard.compress, zstd_stream),
+    "zstd": (zstd.compress, zstd_stream),
     "lz4": (lz4.frame.compress, lambda plain: lz4.frame.compress(plain, store_size=False)),
 }
 
@@ -86,14 +86,19 @@ def test_only_what_gets_smaller_is_compressed(name: str) -> None:
     assert plain_body(record_of(outgoing("t", b"a" * 2 * RECORD_BYTES_MAX, name)))
 
 
-@NAMES
-def test_without_the_library_the_extra_is_named(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("name", "cure"), [("zstd", "built with libzstd"), ("lz4", "pip install 'lz4'")])
+def test_without_the_library_the_cure_is_named(name: str, cure: str, monkeypatch: pytest.MonkeyPatch) -> None:
     record = compressed(name, COMPRESS[name][0](PLAIN), len(PLAIN))
-    monkeypatch.setitem(sys.modules, {"zstd": "zstandard", "lz4": "lz4.frame"}[name], None)
-    with pytest.raises(ConfigurationError, match=f"pip install '{name.replace('zstd', 'zstandard')}'"):
+    monkeypatch.setitem(sys.modules, {"zstd": "compression", "lz4": "lz4.frame"}[name], None)
+    with pytest.raises(ConfigurationError, match=cure):
         Tally("memory://", compression=name)
-    with pytest.raises(DecodeError, match=f"pip install '{name.replace('zstd', 'zstandard')}'"):
+    with pytest.raises(DecodeError, match=cure):
         plain_body(record)
+
+
+def test_zstd_needs_no_extra(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "zstandard", None)
+    assert plain_body(record_of(outgoing("t", TEXT, "zstd"))) == PLAIN
 
 
 def test_an_unknown_compression_is_rejected_at_once() -> None:

@@ -15,7 +15,7 @@ from tests.support.waiting import DEADLINE_S
 
 OPTIONAL = (
     "aiomysql aiosqlite asyncpg cryptography django gevent greenlet hdrh lz4 MySQLdb psycopg psycopg2 pydantic "
-    "pymysql rich sqlalchemy sqlite3 uvloop zstandard"
+    "pymysql rich sqlalchemy sqlite3 uvloop"
 )
 PROGRAM = """
 import decimal, sys, types
@@ -46,16 +46,14 @@ def test_publishing_and_the_command_line_import_no_optional_package(
 
 
 @pytest.mark.parametrize("fault", ["ImportError('undefined symbol')", "OSError('no such library')", None])
-@pytest.mark.parametrize(
-    ("package", "options"), [("zstandard", {"compression": "zstd"}), ("msgspec", {"url": "memory://"})]
-)
 def test_a_broken_or_half_imported_package_is_named(
-    package: str, options: dict[str, str], fault: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    fault: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    package = "msgspec"
     monkeypatch.setitem(sys.modules, package, types.ModuleType(package))
     if fault:
         monkeypatch.delitem(sys.modules, package)
         (tmp_path / f"{package}.py").write_text(f"raise {fault}")
         monkeypatch.syspath_prepend(tmp_path)
     with pytest.raises(ConfigurationError, match=f"needs {package}, which is installed but cannot be imported"):
-        Tally(**options)
+        Tally("memory://")

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from compression import zstd
 from functools import lru_cache
 from itertools import count
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import lz4.frame  # type: ignore[import-untyped]
-import zstandard
 
 from tallymq.proto.broker_logic.batches import HEADERS_MAX, PRIORITY_MAX, RECORD_BYTES_MAX
 from tallymq.proto.broker_logic.rocketmq_properties import ID, KEPT, TYPE
@@ -101,6 +101,16 @@ def unbatched(body: bytes) -> Iterator[Sent]:
     raise Rejected(Reply.ILLEGAL_MESSAGE, f"The batch is malformed, or has more than {RECORDS_MAX} messages.")
 
 
+_ZSTD_OPTIONS: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 23}
+"""A frame may ask for a window of at most 8 MiB."""
+_DECOMPRESSORS: dict[int, Callable[[], Any]] = {
+    ZSTD: lambda: zstd.ZstdDecompressor(options=_ZSTD_OPTIONS),
+    LZ4: lz4.frame.LZ4FrameDecompressor,
+    ZLIB: zlib.decompressobj,
+    GZIP: lambda: zlib.decompressobj(zlib.MAX_WBITS + 16),
+}
+
+
 def plain(body: bytes, system_flag: int) -> bytes:
     """Return a request's body without its compression. Raises Rejected."""
     if not system_flag & COMPRESSED:
@@ -112,21 +122,16 @@ def plain(body: bytes, system_flag: int) -> bytes:
 
 def decompressed(body: bytes, algorithm: int) -> bytes | None:
     """Return the original of a body, or None if it is damaged or too large."""
-    try:
-        if algorithm == ZSTD:
-            reader = zstandard.ZstdDecompressor(max_window_size=8 << 20).stream_reader(body, read_across_frames=True)
-            found: bytes = reader.read(RECORD_BYTES_MAX + 1)
-            # This reader accepts a frame that ends early. Now that the size is known, another can check that.
-            whole = zstandard.ZstdDecompressor().decompressobj()
-            return found if len(found) <= RECORD_BYTES_MAX and whole.decompress(body) == found and whole.eof else None
-        if algorithm not in (LZ4, ZLIB, GZIP):
-            return None
-        window = zlib.MAX_WBITS + 16 * (algorithm == GZIP)
-        stream = lz4.frame.LZ4FrameDecompressor() if algorithm == LZ4 else zlib.decompressobj(window)
-        found = stream.decompress(body, RECORD_BYTES_MAX)
-    except zlib.error, zstandard.ZstdError, RuntimeError:
+    if algorithm not in _DECOMPRESSORS:
         return None
-    return found if stream.eof else None
+    stream = _DECOMPRESSORS[algorithm]()
+    try:
+        found: bytes = stream.decompress(body, RECORD_BYTES_MAX + 1)
+    except zlib.error, zstd.ZstdError, RuntimeError:
+        return None
+    # A decompressor stops after one frame, so a second frame would be lost.
+    is_whole = stream.eof and not stream.unused_data
+    return found if is_whole and len(found) <= RECORD_BYTES_MAX else None
 
 
 def message_of(sent: Sent, origin: Origin, *, is_half: bool = False) -> Message:

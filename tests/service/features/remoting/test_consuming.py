@@ -2,10 +2,10 @@
 
 import asyncio
 import time
+from compression import zstd
 from contextlib import closing
 
 import pytest
-import zstandard
 
 from tallymq import AsyncTally
 from tallymq.proto import admin_pb2, messaging_pb2
@@ -62,7 +62,7 @@ async def test_a_consumer_beyond_the_end_of_a_recreated_topic_begins_anew(client
 
 
 async def test_a_reply_ends_before_decompressed_bodies_overflow_the_clients_frame(node, client):
-    body = zstandard.compress(bytes(3 << 20))
+    body = zstd.compress(bytes(3 << 20))
     record = messaging_pb2.Record(body=body, compression=messaging_pb2.COMPRESSION_ZSTD, plain_bytes=3 << 20)
     await node.create_topic("packed", 1)
     await node.messaging.Publish(messaging_pb2.PublishRequest(batches=[batch("packed", [record] * 6)]), timeout=SECONDS)

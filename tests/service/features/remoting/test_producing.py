@@ -5,10 +5,10 @@ import gzip
 import json
 import time
 import zlib
+from compression import zstd
 
 import lz4.frame
 import pytest
-import zstandard
 
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.service.core.access.authorizer import SYSTEM
@@ -23,7 +23,7 @@ from tests.service.features.remoting.raw import batch_of, naming, stored_in
 from tests.service.fronts.rocketmq import support as grpc_front
 from tests.support.service.rocketmq import COMMIT, HALF, ROLLBACK, decide
 
-COMPRESSORS = {0x1: zlib.compress, 0x301: zlib.compress, 0x101: lz4.frame.compress, 0x201: zstandard.compress}
+COMPRESSORS = {0x1: zlib.compress, 0x301: zlib.compress, 0x101: lz4.frame.compress, 0x201: zstd.compress}
 
 
 async def test_a_route_names_the_address_that_was_dialled_and_the_real_queues(client, port):
@@ -64,7 +64,7 @@ async def test_a_compressed_body_is_stored_plain_unless_it_is_cut_or_too_large(c
     body = b"compressible " * 1_000
     for flag, compress in COMPRESSORS.items():
         await client.fill(compress(body), system_flag=flag)
-        for wrong in (compress(body)[:-5], compress(bytes(5 << 20)), b"plain"):
+        for wrong in (compress(body)[:-5], compress(body) * 2, compress(bytes(5 << 20)), b"plain"):
             assert (await client.send(wrong, system_flag=flag)).code == Reply.ILLEGAL_MESSAGE
     assert [each.body for each in await client.read(where="")] == [body] * 4
 
