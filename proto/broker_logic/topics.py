@@ -102,13 +102,8 @@ def changes_of(request: pb.UpdateTopicRequest) -> TopicChanges:
     return TopicChanges(**{name: given[name] for name in TopicChanges.__struct_fields__ if name in given})
 
 
-def update_command(
-    topic: TopicInfo, changes: TopicChanges, shards: Sequence[int], *, marks_retention: bool = True
-) -> UpdateTopic:
-    """Validate changes to a topic and return their command. New queues go on `shards`. Raises Refused.
-
-    Unless it `marks_retention`, a retention as long as the default is not stored as explicit.
-    """
+def update_command(topic: TopicInfo, changes: TopicChanges, shards: Sequence[int]) -> UpdateTopic:
+    """Validate changes to a topic and return their command. New queues go on `shards`. Raises Refused."""
     if changes.retention_ms is not None:
         check_range(changes.retention_ms, 1, RETENTION_MS_MAX, "retention_ms")
     check_range(changes.retention_bytes or 0, 0, 1 << 62, "retention_bytes")
@@ -118,7 +113,7 @@ def update_command(
     given = {name: value for name, value in structs.asdict(changes).items() if value is not None}
     if changes.queue_count is not None:
         given["queue_shards"] = grown_shards(topic, given.pop("queue_count"), shards)
-    if marks_retention and changes.retention_ms == RETENTION_MS_DEFAULT:
+    if changes.retention_ms == RETENTION_MS_DEFAULT:
         given["is_retention_explicit"] = True
     changed = tuple(given)
     options = TopicOptions(**{name: given.pop(name) for name in TopicOptions.__struct_fields__ if name in given})

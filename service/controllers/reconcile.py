@@ -29,10 +29,10 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import group_pages_of, has_group_remnants
 from tallymq.service.core.queries.topic_groups import groups_of, is_deleted
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
-from tallymq.service.core.upgrade import enable_version, require_version
+from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.model.answers import GroupInfo, GroupRecord, TopicInfo
 from tallymq.txn.model.commands import Command, EnsureQueue, PutGroup
-from tallymq.txn.model.types import ALL_METADATA, UNREAD_VERSION, MetadataChanged
+from tallymq.txn.model.types import ALL_METADATA, MetadataChanged
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
@@ -145,8 +145,6 @@ class Reconciler:
             shard = self._cluster.shards[number]
             if not shard.is_leader or is_in_sync(info := lookup.queue(shard.view, topic.name, queue), topic):
                 continue
-            if topic.options.is_retention_explicit:
-                await require_version(self._cluster, shard, UNREAD_VERSION)
             if info is not None or queue < first_count(topic):
                 commands.append((shard, ensure_command(topic, queue, metadata_index)))
                 continue

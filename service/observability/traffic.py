@@ -56,17 +56,8 @@ class PairCounter:
                     snapshot.pop(pair, None)
         self._snapshots.append((now_s, dict(self.counts)))
 
-    def idle_s(self, groups: Sequence[str], now_s: float) -> dict[str, float]:
-        """Return for how long each group has certainly had no message counted."""
-        idle_s = dict.fromkeys(groups, self._own_idle_s(OTHERS, now_s))
-        for pair in self.counts:
-            group, _ = pair
-            if group in idle_s:
-                idle_s[group] = min(idle_s[group], self._own_idle_s(pair, now_s))
-        return idle_s
-
     def pair_idle_s(self, pair: Pair, now_s: float) -> float:
-        """Like `idle_s`, for a group on one topic."""
+        """Return for how long a group has certainly had no message of a topic counted."""
         # It may be, or may have been, among the pairs beyond the limit.
         return min(self._own_idle_s(pair, now_s), self._own_idle_s(OTHERS, now_s))
 

@@ -63,6 +63,7 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
         is_released = dead.reason.startswith(REPAIR_HELD)
         if earlier is not None and not is_released:
             mark = replace(mark, repair_ms=earlier.repair_ms, skip_held=earlier.skip_held)
+        # Stored data: older entries give a reapplied message no repair mark.
         marks_reapplied = not is_released and draft.machine_version() >= REAPPLY_MARKS_VERSION
         key_hashes = hashes if is_ordered else None
         _append_again(draft, command, mark, cursor, dead.entry, removed, key_hashes, marks_reapplied=marks_reapplied)
@@ -172,6 +173,7 @@ def _append_again(
 
     With `marks_reapplied`, an offset that a reset has reapplied gets a repair mark, so it stays a repair.
     """
+    # Stored data: older entries do not record where a message first stood.
     has_distances = draft.machine_version() >= REDRIVE_DISTANCES_VERSION
 
     def run_of(numbered: tuple[int, int]) -> tuple[int, int]:

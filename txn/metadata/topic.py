@@ -45,6 +45,7 @@ def create(draft: Draft, command: CreateTopic) -> TopicCreated | Rejection:
             command.retention_bytes,
             ordered_by_key=command.ordered_by_key,
             options=command.options,
+            # Stored data: older entries store no time of creation.
             created_ms=draft.stamped_ms if draft.machine_version() >= CREATION_TIMES_VERSION else 0,
         ),
     )

@@ -96,14 +96,6 @@ class Leases:
         shard = self._place(group, ranges)
         return await self._propose(shard, Release(group, ranges, delay_ms))
 
-    async def since_acknowledgement_ms(self, principal: Principal, groups: Sequence[str]) -> dict[str, int]:
-        """Return for how long each group has certainly acknowledged nothing on this node.
-
-        Only the last release still has a call of this.
-        """
-        idle_s = self._traffic.acknowledged.idle_s(groups, asyncio.get_running_loop().time())
-        return {group: int(each * 1_000) for group, each in idle_s.items()}
-
     async def topic_activity(self, principal: Principal, pairs: Sequence[Pair]) -> list[TopicActivity]:
         """Return what this node has seen of each group on a topic."""
         now_s = asyncio.get_running_loop().time()

@@ -209,17 +209,6 @@ def group_page(shard: Shard, after: str) -> list[GroupRecord]:
     return lookup.group_records(shard.view, after, PAGE)
 
 
-def group_queues(
-    shard: Shard, group: str, after_topic: str, after_queue: int
-) -> list[tuple[QueueInfo, GroupQueueInfo | None]]:
-    """Return a page of a shard's queues after the given one, each with the group's position if it has one.
-
-    Only the last release still has a call of this.
-    """
-    page = lookup.queues(shard.view, after_topic, after_queue, POSITIONS_AT_ONCE)
-    return [(info, lookup.group_queue(shard.view, group, info.topic, info.queue)) for info in page]
-
-
 def group_positions(
     shard: Shard, group: str, start: bytes
 ) -> tuple[list[tuple[QueueInfo, GroupQueueInfo]], bytes | None]:
@@ -381,7 +370,6 @@ QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("topic_sizes", topic_sizes),
     ("group_copy", group_record),
     ("group_page", group_page),
-    ("group_queues", group_queues),
     ("group_positions", group_positions),
     ("dead_letters", dead_letters),
     ("group_floors", group_watermarks),

@@ -15,7 +15,6 @@ from time import monotonic
 
 import structlog
 from google.protobuf.message import DecodeError
-from msgspec.structs import replace
 
 from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic.batches import check_batch, describe_batch, hashes_of_keys
@@ -29,7 +28,6 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.positions import join_shard
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.overload.admission import Admission
-from tallymq.service.core.upgrade import enable_version, is_supported
 from tallymq.service.features.mirrors.model import PAGE_BYTES_MAX, CopyFilter, GroupFilter, Link, Page, Progress, Read
 from tallymq.service.features.mirrors.source import find_stream
 from tallymq.txn.messages.copies import position_of
@@ -39,7 +37,7 @@ from tallymq.txn.model.commands import StoreCopies
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Finished, Mirror, MirrorPosition
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION, UNREAD_VERSION, Batch
+from tallymq.txn.model.types import Batch
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.departures import left_topic_ms
 from tallymq.txn.queries.mirror_groups import ALL_MS, advance_command, has_finished_after, is_member
@@ -149,8 +147,6 @@ class Copier:
             raise Refused(Error.MIRROR_SOURCE_FAILED, "a batch was damaged in transit")
         stream = topic.name, topic.topic_id, self._queue, self._mirror.source
         copies = tuple(each.copy for each in page.batches)
-        if not await enable_version(self._cluster, self._shard, UNREAD_VERSION):
-            copies = tuple(replace(each, is_plain=False) for each in copies)
         command = StoreCopies(*stream, version, page.checkpoints, page.missed, batches, copies)
         future = self._cluster.propose(self._shard, command, [each.records for each in encoded])
         if is_tracked:
@@ -190,8 +186,7 @@ class Copier:
         topic = self._topic.name
         wanted = Filter(source.tags, source.where)
         info = lookup.group(cluster.metadata.view, source.group)
-        is_due = mirrored_update(info, filter_update(source.group, topic, wanted), source.time_ms) is not None
-        if is_due and is_supported(cluster, cluster.metadata, FILTER_SETTERS_VERSION):
+        if mirrored_update(info, filter_update(source.group, topic, wanted), source.time_ms) is not None:
             await self._target.copy_filter(source.group, topic, wanted, source.time_ms)
 
     def _stays_away(self, group: str, by_origin: Mapping[str, Finished], purged_until_ms: int) -> bool:

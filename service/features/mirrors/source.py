@@ -30,10 +30,8 @@ from tallymq.txn.model import bits
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Copy, Finished, Origin
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION
 from tallymq.txn.queries import lookup, mirror_groups, mirror_stream
 from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
-from tallymq.txn.queries.cross_shard import recorded_version
 from tallymq.txn.queries.mirror_stream import Span, Stream
 
 SPANS_MAX = 512
@@ -141,9 +139,6 @@ class MirrorSource:
 
 def _filters(shard: Shard, request: Read) -> Iterator[GroupFilter]:
     """Yield the filters that the groups' consumers inherit. A consumer takes its own along when it fails over."""
-    if recorded_version(shard.view) < FILTER_SETTERS_VERSION:
-        # Changes have no times yet, so the target would keep its copy of a filter that is later removed here.
-        return
     for group in request.groups:
         if (info := lookup.group(shard.view, group)) is not None:
             inherited = inherited_filter(info, request.topic)

@@ -67,10 +67,7 @@ class Catalog:
         return found
 
     async def _look_up_levels(self, principal: Principal, _callers: list[None]) -> Mapping[str, int]:
-        with ignoring(Error.UPGRADE_UNFINISHED):
-            return await on_store(self._core, MqttStore.find_handovers, principal)
-        # While the leader is of the last release, no topic has the time of its creation.
-        return dict.fromkeys(await on_store(self._core, MqttStore.find_levels, principal), 0)
+        return await on_store(self._core, MqttStore.find_handovers, principal)
 
     async def _topics(self, question: _Question) -> Topics:
         # Only answers are shared between hosts, so that the audit log has the address of each denied client.

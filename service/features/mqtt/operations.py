@@ -12,13 +12,10 @@ from tallymq.service.features.mqtt.store import MqttStore, may_open_session, may
 OPERATIONS = Table({
     MqttStore: (
         Operation("mqtt.find_topics", MqttStore.find_topics, METADATA, identified, also=RECHECKS | FILTERS, retry=True),
-        Operation("mqtt.check_client", MqttStore.check_client, METADATA, identified, retry=True),
         Operation("mqtt.find_grants", MqttStore.find_grants, METADATA, identified, retry=True),
-        Operation("mqtt.find_levels", MqttStore.find_levels, METADATA, identified, retry=True),
         Operation("mqtt.find_handovers", MqttStore.find_handovers, METADATA, identified, retry=True),
         Operation("mqtt.open_session", MqttStore.open_session, METADATA, may_open_session, retry=True),
         Operation("mqtt.keep_group", MqttStore.keep_group, METADATA, may_share, retry=True),
-        Operation("mqtt.retain", MqttStore.retain, METADATA, may(Action.PUBLISH, "topic", "command.topic"), retry=True),
         Operation("mqtt.check_space", MqttStore.check_space, METADATA, identified, retry=True),
         Operation("mqtt.reserve_retained", MqttStore.reserve_retained, METADATA, may(Action.PUBLISH, "topic", "topic"),
                   retry=True),

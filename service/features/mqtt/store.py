@@ -167,26 +167,23 @@ class MqttStore:
             raise Refused(Error.MQTT_LIMIT_REACHED, f"the filter covers more than {WILDCARD_TOPICS_MAX} topics")
         return Topics(ids, id_next)
 
-    async def check_client(self, principal: Principal) -> None:
-        """Raise Refused unless the caller may stay connected. Only the last release still has a call of this."""
-
     async def find_grants(self, principal: Principal) -> Grants:
         """Return the caller's grants on MQTT topics. Raises Refused unless it may stay connected."""
         policy = self._authorizer.policy
         return Grants(policy.mqtt_grants(principal.name), policy.revision)
 
-    async def find_levels(self, principal: Principal) -> list[str]:
+    async def _find_levels(self, principal: Principal) -> list[str]:
         """Return the first levels that name a topic of the caller's tenant. They are for its server, not for it."""
         id_next, tenant = (await self._read()).counts().topic_id_next, tenant_subject(principal.name)
         names = [each.name for each in lookup.topics(self._cluster.metadata.view, tenant, id_next)]
         return [name.removeprefix(tenant) for name in names if tenant_subject(name) == tenant]
 
     async def find_handovers(self, principal: Principal) -> dict[str, int]:
-        """For each level of `find_levels`, return until when the catch-all took its messages, or 0 for never."""
+        """For each level of `_find_levels`, return until when the catch-all took its messages, or 0 for never."""
         tenant = tenant_subject(principal.name)
         return {
             level: self._created_ms(tenant + level) + HANDOVER_MS if self._earlier_catch_all(tenant + level) else 0
-            for level in await self.find_levels(principal)
+            for level in await self._find_levels(principal)
         }
 
     def topic_of(self, will: Will, name: str) -> str:
@@ -300,12 +297,6 @@ class MqttStore:
     async def cancel_retained(self, principal: Principal, topic: str, token: int) -> None:
         """End the reservation of a publish that failed."""
         self._reservations.end(topic, token)
-
-    async def retain(self, principal: Principal, command: RetainMqttMessage) -> None:
-        """Replace or delete a retained message. Only the last release still has a call of this."""
-        if command.message and self._cluster.charges is not None:
-            self._cluster.charges.require_space(command.topic, principal.name)
-        await self.confirm_retained(principal, command, 0)
 
     async def read_retained(
         self, principal: Principal, topic: str, prefix: str, start: str, limit: int

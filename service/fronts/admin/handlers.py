@@ -49,7 +49,7 @@ from tallymq.service.core.admin.topics.trace import TraceAdmin
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
 from tallymq.service.core.api import Core
 from tallymq.service.core.clients.registry import ConnectionFilter, current_address
-from tallymq.service.core.errors import Error, Refused, ignoring
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.fronts.admin import replies
 from tallymq.service.fronts.admin.access import AccessHandlers
@@ -230,15 +230,8 @@ class Admin(AccessHandlers):
         selection = dead_letters.selection_of(request)
         dry_run = request.dry_run
         if not request.include_overtaken:
-            with ignoring(Error.UPGRADE_UNFINISHED):
-                handled = await self._call(DeadLetterAdmin.redrive_in_order, principal, selection, dry_run=dry_run)
-                return dead_letters.handled_message(handled)
-            # A node of the last release lacks that operation, so this server makes its choice.
-            if (await self._core.forwarding.topic(principal, selection.topic)).ordered_by_key:
-                redrive = DeadLetterAdmin.redrive_unless_overtaken
-                reply = dead_letters.handled_message(await self._call(redrive, principal, selection, dry_run=dry_run))
-                reply.left_out = True
-                return reply
+            handled = await self._call(DeadLetterAdmin.redrive_in_order, principal, selection, dry_run=dry_run)
+            return dead_letters.handled_message(handled)
         handled = await self._call(DeadLetterAdmin.remove, principal, selection, redrive=True, dry_run=dry_run)
         return dead_letters.handled_message(handled)
 

@@ -241,9 +241,8 @@ def test_a_group_beyond_the_counted_pairs_is_not_taken_for_idle():
     for number in range(PAIRS_MAX):
         counter.add((f"g{number}", "t"), 1)
     counter.tick(10)
-    assert counter.idle_s(["g1", "late"], 100) == {"g1": 90, "late": 100}
+    assert [counter.pair_idle_s((group, "t"), 100) for group in ("g1", "late")] == [90, 100]
 
     counter.add(("late", "t"), 1)
 
-    assert counter.idle_s(["late"], 100) == {"late": 0}
     assert counter.pair_idle_s(("late", "t"), 100) == 0

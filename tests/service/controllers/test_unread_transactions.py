@@ -7,7 +7,6 @@ from tallymq._shared.cluster.health import examine
 from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.service.core import read_marks
 from tallymq.service.core.read_marks import PAUSE_MS_MAX, STEADY_MS, QueueId, ReadMarks
-from tallymq.txn.model.types import MACHINE_VERSION_MIN
 from tallymq.txn.queries import lookup
 from tests.support.cli.answers import NOW_MS, well
 from tests.support.ports import free_port
@@ -158,22 +157,6 @@ async def test_a_mirror_copies_an_explicit_retention_of_seven_days(tmp_path):
         await until(lambda: stored(tokyo))
         await scan_after(tokyo, 9)
         assert first_offset(tokyo) == 1
-
-
-async def test_under_a_held_upgrade_seven_days_are_the_default_and_copies_are_kept(tmp_path):
-    held = {"hold_upgrades": "true", "stored_version": MACHINE_VERSION_MIN}
-    async with (
-        running(tmp_path / "paris", instant=True, cluster="paris") as paris,
-        running(tmp_path / "tokyo", instant=True, cluster="tokyo", **held) as tokyo,
-    ):
-        await made(paris, retention_ms=7 * DAY_MS)
-        await publish(paris, "plain")
-        await mirror(paris, tokyo)
-        await until(lambda: stored(tokyo))
-        request = admin_pb2.UpdateTopicRequest(name=TOPIC, retention_ms=7 * DAY_MS)
-        assert (await tokyo.admin.UpdateTopic(request, timeout=SECONDS)).topic.has_default_retention
-        await scan_after(tokyo, 9)
-        assert first_offset(tokyo) == 0
 
 
 @pytest.mark.parametrize(("pause_ms", "is_steady"), [(PAUSE_MS_MAX, True), (PAUSE_MS_MAX + 1, False)])

@@ -108,7 +108,6 @@ CALLS = {
     "fetch": (Action.CONSUME, TOPIC, [OPTIONS], {}),
     "join_group": (Action.CONSUME, TOPIC, ["readers", "orders", 1], {}),
     "group_usage": (Action.DESCRIBE, Resource("consumer_group"), [["readers"]], {}),
-    "since_acknowledgement_ms": (Action.DESCRIBE, Resource("consumer_group"), [["readers"]], {}),
     "is_reading": (Action.DESCRIBE, Resource("consumer_group"), ["readers", "orders"], {}),
     "topic_activity": (Action.DESCRIBE, Resource("consumer_group"), [[("readers", "orders")]], {}),
     "connection_quotas": (Action.DISCOVER, Resource("user", ALICE.name), [], {}),

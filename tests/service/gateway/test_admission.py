@@ -128,9 +128,9 @@ async def test_rules_for_clients_are_compared(node, gateway, reason, authority, 
 
 async def test_a_gateway_that_is_too_old_is_rejected_by_its_version():
     admission, hello = Admission(load(None, {}, {})), unstarted("a:1")._hello()
-    admission.check_hello(structs.replace(hello, version="0.10.0"), has_certificate=False)
-    with pytest.raises(GatewayRejected, match=r"TallyMQ 0\.8\.0, which is too old"):
-        admission.check_hello(structs.replace(hello, version="0.8.0"), has_certificate=False)
+    admission.check_hello(structs.replace(hello, version="0.11.0"), has_certificate=False)
+    with pytest.raises(GatewayRejected, match=r"TallyMQ 0\.10\.0, which is too old"):
+        admission.check_hello(structs.replace(hello, version="0.10.0"), has_certificate=False)
 
 
 async def test_names_clusters_and_certificates_that_do_not_fit_are_explained(instant, own):

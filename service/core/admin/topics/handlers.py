@@ -54,13 +54,13 @@ from tallymq.service.core.queries.watching import (
 )
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.upgrade import is_supported, require_version
+from tallymq.service.core.upgrade import require_version
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.metadata.topic import updated
 from tallymq.txn.model.answers import QueueInfo, TopicInfo
 from tallymq.txn.model.commands import CreateTopic, DeleteTopic
 from tallymq.txn.model.outcomes import LeasedSpan, Result, TopicCreated
-from tallymq.txn.model.types import NO_OPTIONS, UNREAD_VERSION, Reference, TopicClass, TopicOptions
+from tallymq.txn.model.types import NO_OPTIONS, Reference, TopicClass, TopicOptions
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
@@ -123,8 +123,7 @@ class TopicAdmin:
         if not beside:
             usable = await self._shards_for(name, spread)
         shards = initial_shards(queue_count, ordered_by_key, options, usable)
-        if self._marks_retention():
-            options = marked_if_explicit(options, retention_ms)
+        options = marked_if_explicit(options, retention_ms)
         command = CreateTopic(
             name, shards, retention_ms or RETENTION_MS_DEFAULT, retention_bytes, ordered_by_key, options
         )
@@ -146,7 +145,7 @@ class TopicAdmin:
         if before.deleting:
             raise Refused(Error.TOPIC_DELETING, name)
         shards = await self._loads.least_loaded(just_led)
-        command = update_command(before, changes, shards, marks_retention=self._marks_retention())
+        command = update_command(before, changes, shards)
         after = updated(before, command)
         if after.options.topic_class != before.options.topic_class:
             _authorize_class(self._authorizer, principal, after.options.topic_class)
@@ -162,10 +161,6 @@ class TopicAdmin:
         self._loads.add(after.queue_shards[len(before.queue_shards) :])
         await wait_until(lambda: self._is_in_force(after))
         return after, before
-
-    def _marks_retention(self) -> bool:
-        """Until the upgrade is finished, 7 days count as the default. A refusal would stop programs that state them."""
-        return is_supported(self._cluster, self._cluster.metadata, UNREAD_VERSION)
 
     async def _is_in_force(self, changed: TopicInfo) -> bool:
         """Return whether every queue has the topic's newest settings, or the topic has been deleted since."""

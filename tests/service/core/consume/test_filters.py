@@ -9,11 +9,11 @@ import pytest
 from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.broker_logic import scanning
+from tallymq.proto.broker_logic.filters import Filter
 from tallymq.service.core.consume import consumers, delivery, filter_claims, filter_holds, filtering
-from tallymq.txn.model.types import DEPARTURES_VERSION
+from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.txn.queries import lookup
 from tests.service.core.simple.calls import ack, create_topic, message, receive, receive_all, send
-from tests.support.service.bootstrapped import MEMBERS, settle
 from tests.support.service.running import SECONDS, batch, error_info, running
 from tests.support.waiting import until
 
@@ -284,25 +284,13 @@ async def test_an_operators_filter_is_inherited_although_a_consumer_states_it_to
     assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_OPERATOR)]
 
 
-@pytest.mark.parametrize("is_stated", [True, False], ids=["a consumer's", "an operator's"])
-async def test_a_filter_from_a_held_upgrade_is_an_operators_until_a_consumer_states_it(
-    tmp_path, monkeypatch, is_stated
-):
-    monkeypatch.setattr(filter_claims, "HOLD_S", 0.02)
-    async with running(
-        tmp_path, instant=True, members=MEMBERS, hold_upgrades="true", stored_version=DEPARTURES_VERSION
-    ) as node:
-        await settle(node)
-        await create_topic(node.admin, queue_count=2)
-        await (receive(node.simple, tags="b") if is_stated else set_filter(node, "b"))
-        await publish(node, "ab")
-        assert numbers(await receive_all(node.simple, 1)) == [1]
-        assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_UNKNOWN)]
-        await node.admin.FinishUpgrade(admin_pb2.FinishUpgradeRequest())
-        if is_stated:
-            await until(lambda: stored_options(node).filter_setter)
-        setter = admin_pb2.FILTER_SETTER_CONSUMER if is_stated else admin_pb2.FILTER_SETTER_OPERATOR
-        assert await stored_filters(node) == [("b", setter)]
+async def test_a_stored_filter_without_a_setter_is_an_operators_until_a_consumer_states_it(node):
+    cluster = node.node.parts.cluster
+    await ensure_in_metadata(cluster, "readers")
+    await cluster.require(cluster.metadata, scanning.filter_update("readers", "orders", Filter("b")))
+    assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_OPERATOR)]
+    await receive(node.simple, tags="b")
+    assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_CONSUMER)]
 
 
 @pytest.mark.parametrize("deleted", ["group", "topic and group"])

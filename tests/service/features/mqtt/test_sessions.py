@@ -16,7 +16,6 @@ from tallymq.service.core.admin.groups import readers
 from tallymq.service.core.consume import consumers
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
-from tallymq.service.core.upgrade import require_version
 from tallymq.service.features.mqtt import feeds, hub, keeper, leftovers, outbox, publisher, store
 from tallymq.service.features.mqtt.front import connection, front
 from tallymq.service.features.mqtt.front.packets import Kind
@@ -30,7 +29,7 @@ from tallymq.txn.model.access import Grant
 from tallymq.txn.model.commands import CloseMqttSession, DropMqttServer, SaveMqttSession, UpdateGroup
 from tallymq.txn.model.draft import decode
 from tallymq.txn.model.keys import GROUPS, MQTT
-from tallymq.txn.model.types import CREATION_TIMES_VERSION, GroupOptions
+from tallymq.txn.model.types import GroupOptions
 from tallymq.txn.mqtt import layout
 from tallymq.txn.queries import lookup
 from tests.service.features.mqtt.raw import SECONDS, connect_packet, publish_packet, subscribe_packet
@@ -335,7 +334,6 @@ async def test_a_denial_does_not_tell_whether_a_topic_exists(world):
 
 
 async def create_catch_all(world):
-    await require_version(world.node.parts.cluster, world.metadata, CREATION_TIMES_VERSION)
     await world.admin.topics.create_topic(SYSTEM, "mqtt", 1)
 
 

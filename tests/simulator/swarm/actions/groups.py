@@ -1,9 +1,8 @@
 """What operators do to consumer groups: settings, resets, dead letters and deletion."""
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.types import FILTER_SETTERS_VERSION, GROUP_STARTS_VERSION, QueueTarget, Reset
+from tallymq.txn.model.types import QueueTarget, Reset
 from tests.simulator.swarm.actions.client import Client, action
 from tests.simulator.swarm.deliveries import FILTERED
 
@@ -57,9 +56,6 @@ async def delete_group(client: Client) -> None:
 async def delete_and_return(client: Client) -> None:
     """Skip the check for consumers, as if they had returned just after it."""
     leaves_mirrors = client.maybe(0.3)
-    if leaves_mirrors:
-        cluster = client.parts.cluster
-        await require_version(cluster, cluster.metadata, FILTER_SETTERS_VERSION)
     await client.propose(c.DeleteGroup(client.group(), leaves_mirrors))
 
 
@@ -90,10 +86,8 @@ async def start_group(client: Client) -> None:
 @action("departures", 2, c.BeginReset, c.CopyPosition)
 async def start_while_reading(client: Client) -> None:
     """Skip the checks, as if consumers of both groups had come just after them."""
-    cluster = client.parts.cluster
     group, like = client.chance.sample((*client.world.shape.groups, "late"), 2)
     topic, _ = await client.queue(client.topic())
-    await require_version(cluster, cluster.metadata, GROUP_STARTS_VERSION)
     start = Reset(topic.name, f"like {like}", "", str(client.chance.getrandbits(64)), False, 0, 0, like=like)
     targets = tuple(QueueTarget(queue, 0) for queue in range(len(topic.queue_shards)))
     await client.propose(c.BeginReset(group, topic.topic_id, start, targets))
