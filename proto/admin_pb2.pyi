@@ -291,7 +291,7 @@ class Topic(_message.Message):
     def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., queue_shards: _Optional[_Iterable[int]] = ..., settings: _Optional[_Union[TopicSettings, _Mapping]] = ..., state: _Optional[_Union[TopicState, str]] = ..., queues: _Optional[_Iterable[_Union[Queue, _Mapping]]] = ..., size_bytes: _Optional[int] = ..., has_default_retention: bool = ...) -> None: ...
 
 class Queue(_message.Message):
-    __slots__ = ("queue", "shard", "leader", "first_offset", "next_offset", "in_doubt", "delayed", "record_bytes", "held", "delayed_bytes")
+    __slots__ = ("queue", "shard", "leader", "first_offset", "next_offset", "in_doubt", "delayed", "record_bytes", "held", "delayed_bytes", "redriven")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
@@ -302,6 +302,7 @@ class Queue(_message.Message):
     RECORD_BYTES_FIELD_NUMBER: _ClassVar[int]
     HELD_FIELD_NUMBER: _ClassVar[int]
     DELAYED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REDRIVEN_FIELD_NUMBER: _ClassVar[int]
     queue: int
     shard: int
     leader: str
@@ -312,7 +313,8 @@ class Queue(_message.Message):
     record_bytes: int
     held: int
     delayed_bytes: int
-    def __init__(self, queue: _Optional[int] = ..., shard: _Optional[int] = ..., leader: _Optional[str] = ..., first_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., in_doubt: _Optional[int] = ..., delayed: _Optional[int] = ..., record_bytes: _Optional[int] = ..., held: _Optional[int] = ..., delayed_bytes: _Optional[int] = ...) -> None: ...
+    redriven: int
+    def __init__(self, queue: _Optional[int] = ..., shard: _Optional[int] = ..., leader: _Optional[str] = ..., first_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., in_doubt: _Optional[int] = ..., delayed: _Optional[int] = ..., record_bytes: _Optional[int] = ..., held: _Optional[int] = ..., delayed_bytes: _Optional[int] = ..., redriven: _Optional[int] = ...) -> None: ...
 
 class CreateTopicRequest(_message.Message):
     __slots__ = ("name", "queue_count", "settings", "spread", "beside")
@@ -427,20 +429,24 @@ class PurgeTopicRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., delayed: bool = ..., since_time_ms: _Optional[int] = ..., before_time_ms: _Optional[int] = ..., dry_run: bool = ..., after: _Optional[bytes] = ...) -> None: ...
 
 class PurgeTopicReply(_message.Message):
-    __slots__ = ("messages", "groups", "has_hidden", "undated", "start", "next")
+    __slots__ = ("messages", "groups", "has_hidden", "undated", "start", "next", "redriven", "dead_letters")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     HAS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     UNDATED_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
+    REDRIVEN_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
     messages: int
     groups: _containers.RepeatedCompositeFieldContainer[PurgeLoss]
     has_hidden: bool
     undated: int
     start: bytes
     next: bytes
-    def __init__(self, messages: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[PurgeLoss, _Mapping]]] = ..., has_hidden: bool = ..., undated: _Optional[int] = ..., start: _Optional[bytes] = ..., next: _Optional[bytes] = ...) -> None: ...
+    redriven: int
+    dead_letters: int
+    def __init__(self, messages: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[PurgeLoss, _Mapping]]] = ..., has_hidden: bool = ..., undated: _Optional[int] = ..., start: _Optional[bytes] = ..., next: _Optional[bytes] = ..., redriven: _Optional[int] = ..., dead_letters: _Optional[int] = ...) -> None: ...
 
 class PurgeLoss(_message.Message):
     __slots__ = ("group", "messages")

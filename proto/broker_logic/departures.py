@@ -47,12 +47,16 @@ def stake_on(view: View, group: str, topic: TopicInfo, queue: int, now_ms: int) 
     if info is None or info.topic_id != topic.topic_id:
         return Stake(has_position=False, unread=0, queue=queue)
     position = lookup.group_queue(view, group, topic.name, queue)
+    next_offset = info.first_offset if position is None else position.next_offset
+    unread = unfinished_on(info, position) - departures.others_redrives_ahead(
+        view, group, topic.name, queue, next_offset
+    )
     if position is None:
-        return Stake(has_position=False, unread=unfinished_on(info, None), queue=queue)
+        return Stake(has_position=False, unread=unread, queue=queue)
     is_busy = position.leased > 0 and departures.has_running_lease(view, group, topic.topic_id, queue, now_ms)
     return Stake(
         has_position=True,
-        unread=unfinished_on(info, position),
+        unread=unread,
         dead_letters=position.dead_letters,
         leased=position.leased if is_busy else 0,
         is_claimed=departures.is_claimed(view, group, topic.topic_id, queue, now_ms),

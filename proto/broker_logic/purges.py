@@ -14,7 +14,6 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.resets import check_past
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, TIME_MS_MAX, check_name, check_range
 from tallymq.txn.maintenance.purging import delayed_page
-from tallymq.txn.model import keys
 from tallymq.txn.model.commands import PurgeDelayed, PurgeQueue
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Purged, Result
@@ -123,17 +122,18 @@ class Purger:
                 self.reply.undated += page.undated
                 self.applied(Purged(page.messages, not page.next_start, page.next_start))
             else:
-                self.applied(Purged(max(command.end_offset - self._first_offset, 0), complete=True))
+                self.reply.redriven = purges.copies_below(self._view, command.topic, command.queue, command.end_offset)
+                offsets = max(command.end_offset - self._first_offset, 0)
+                self.applied(Purged(offsets - self.reply.redriven, complete=True))
             yield
         yield from self._count_losses(shows_group)
 
     def _count_losses(self, shows_group: Callable[[str], bool]) -> Iterator[None]:
         place = self._place
-        queue_id = keys.queue_id_of(place.topic_id, place.queue)
+        end = 0 if place.delayed else place.bound
         lost = Counter[str]()
-        for group, count in purges.losses(
-            self._view, queue_id, self._first_offset, 0 if place.delayed else place.bound
-        ):
+        for group, count, dead_letters in purges.losses(self._view, self._purge.topic, place.queue, end):
+            self.reply.dead_letters += dead_letters
             if group in lost or (len(lost) < LIMIT_MAX and shows_group(group)):
                 lost[group] += count
             else:

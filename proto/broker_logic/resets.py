@@ -221,6 +221,7 @@ def reset_message(reset: Reset, finished: bool) -> pb.GroupReset:
 
 def _plan_message(plan: QueuePlan, *, reapply: bool) -> pb.QueueReset:
     fields = asdict(plan)
+    del fields["others_redrives"]
     del fields["until_offset"]
     reapplied = plan.reapplied if reapply else 0
     return pb.QueueReset(**fields, replayed=plan.replayed, skipped=plan.skipped, reapplied=reapplied)

@@ -207,4 +207,5 @@ def _queue(status: QueueStatus) -> pb.Queue:
         reply.record_bytes = info.record_bytes
         reply.held = info.held
         reply.delayed_bytes = info.delayed_bytes
+        reply.redriven = info.redriven
     return reply

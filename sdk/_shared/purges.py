@@ -75,7 +75,7 @@ async def plan_purge(
             counted_messages += reply.messages
             progress(counted_messages)
         replies += parts
-        if any(part.messages for part in parts):
+        if any(part.messages or part.redriven for part in parts):
             request.dry_run = False
             request.after = parts[0].start
             requests.append(request)

@@ -79,6 +79,7 @@ class Queue:
         delayed: Messages that wait for their delivery time.
         held: Decided messages that wait behind an undecided one of their key.
         delayed_bytes: The size of the delayed messages.
+        redriven: Offsets that hold no message of their own, but a copy that was redriven for one group.
 
     Example:
         for queue in tally.admin.describe_topic("transfers").queues:
@@ -95,6 +96,7 @@ class Queue:
     delayed: int
     held: int
     delayed_bytes: int = field(default=0, compare=False)
+    redriven: int = field(default=0, compare=False)
 
 
 @result
@@ -138,8 +140,8 @@ class TopicStatus:
 
     @property
     def messages(self) -> int:
-        """The number of retained messages, consumed or not."""
-        return sum(queue.next_offset - queue.first_offset for queue in self.queues)
+        """The number of retained messages, consumed or not. A redriven message counts once."""
+        return sum(queue.next_offset - queue.first_offset - queue.redriven for queue in self.queues)
 
 
 @result

@@ -152,9 +152,9 @@ def test_show_prints_the_queues_in_order(tallymq: Tallymq, server: Canned) -> No
     shown = tallymq("topic", "show", "transfers", "-o", "json")
     assert shown.data["queues"] == [
         {"queue": 0, "shard": 0, "leader": "n1", "first_offset": 5, "next_offset": 6, "in_doubt": 0, "delayed": 4,
-         "held": 5, "record_bytes": 10, "delayed_bytes": 0, "size_bytes": 10},
+         "held": 5, "record_bytes": 10, "delayed_bytes": 0, "size_bytes": 10, "redriven": 0},
         {"queue": 1, "shard": 1, "leader": "n2", "first_offset": 0, "next_offset": 2, "in_doubt": 3, "delayed": 0,
-         "held": 0, "record_bytes": 2048, "delayed_bytes": 0, "size_bytes": 2048},
+         "held": 0, "record_bytes": 2048, "delayed_bytes": 0, "size_bytes": 2048, "redriven": 0},
     ]  # fmt: skip
     assert {key: shown.data[key] for key in TOPIC_JSON} == TOPIC_JSON
     people = tallymq("topic", "show", "transfers")

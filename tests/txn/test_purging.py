@@ -51,7 +51,7 @@ def test_a_purge_ends_only_the_leases_of_its_messages_and_keeps_dead_letters(one
     leased = queue.lease(4)
     queue.do(c.NegativeAcknowledge("g", (leased[0],), 0, "bad", True))
     queue.do(c.NegativeAcknowledge("g", (leased[1],), 500, "later", False))
-    assert sum(count for _, count in purges.losses(queue.view, keys.queue_id_of(1, 0), 0, 3)) == 2
+    assert sum(each.messages for each in purges.losses(queue.view, "t", 0, 3)) == 2
     assert purge(queue, 3) == 3
     assert queue.do(c.Acknowledge("g", (leased[2], leased[3]))).results == (Rejection.LEASE_LOST, None)
     assert queue.do(c.RedriveDeadLetters("g", "t", 1, 0, (0,), (), 1)).count == 1

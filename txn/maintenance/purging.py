@@ -24,7 +24,7 @@ from tallymq.txn.consumption.in_flight import (
 )
 from tallymq.txn.maintenance import trimming
 from tallymq.txn.messages import cancellation
-from tallymq.txn.messages.queue import find_by_id
+from tallymq.txn.messages.queue import find_by_id, load
 from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import PurgeDelayed, PurgeQueue, TrimQueue
@@ -64,7 +64,8 @@ def purge_queue(draft: Draft, command: PurgeQueue) -> Purged | Rejection:
     trimmed = trimming.trim(draft, TrimQueue(command.topic, command.topic_id, command.queue, end, left))
     assert isinstance(trimmed, QueueTrimmed), "the queue was just found"
     is_complete = trimmed.held_offset >= end and trimmed.removed < left
-    return Purged(trimmed.first_offset - queue.first_offset, is_complete)
+    copies = queue.redriven - load(draft, command.topic, command.queue).redriven
+    return Purged(trimmed.first_offset - queue.first_offset - copies, is_complete)
 
 
 def _with_purge(draft: Draft, queue_id: bytes, queue: QueueState, end: int) -> QueueState:

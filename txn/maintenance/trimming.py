@@ -46,6 +46,9 @@ def trim(draft: Draft, command: TrimQueue) -> QueueTrimmed | Rejection:
         queue = replace(
             queue, first_offset=last.first_offset + last.count, record_bytes=record_bytes, trimmed_ms=last.visible_ms
         )
+        if queue.redriven:
+            copies = [each for _, each in gone if each.redrive is not None and each.first_offset >= queue.redriven_from]
+            queue = replace(queue, redriven=queue.redriven - sum(each.count for each in copies))
         draft.put(keys.queue_key(command.topic, command.queue), queue)
         growth.wake_after_trim(draft, command.topic, command.queue, queue, from_offset)
     return QueueTrimmed(queue.first_offset, len(gone), held_offset)

@@ -13,7 +13,7 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import QueueEntry, QueueState, Redrive, Source
-from tallymq.txn.model.types import Batch
+from tallymq.txn.model.types import REDRIVE_COUNTS_VERSION, Batch
 
 
 def find_for_frame(draft: Draft, batch: Batch) -> QueueState | Rejection:
@@ -120,6 +120,9 @@ def _append(
         usage.records_changed(draft, topic, reference, count)
     if redrive is not None:
         queue = replace(queue, redriven_until=next_offset)
+        if draft.machine_version() >= REDRIVE_COUNTS_VERSION:
+            counted_from = queue.redriven_from if queue.redriven else entry.first_offset
+            queue = replace(queue, redriven=queue.redriven + count, redriven_from=counted_from)
     record_bytes = queue.record_bytes + bytes_of(entry)
     draft.put(
         keys.queue_key(topic, number),

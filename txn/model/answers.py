@@ -5,6 +5,8 @@ Nodes exchange some of these structs in positional form, so a new field goes at 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from tallymq.txn.model.bits import full
 from tallymq.txn.model.commands import Confirmation, Resolution
 from tallymq.txn.model.types import (
@@ -96,6 +98,8 @@ class QueueInfo(Struct, frozen=True, repr_omit_defaults=True):
     """On a key-ordered topic that has grown, the number of queues that this queue spreads keys over."""
     delayed_bytes: int = 0
     """The size of the delayed messages. Only `queries.delayed.with_size` sets it."""
+    redriven: int = 0
+    """How many of the visible offsets hold a copy that was appended again for one group."""
 
 
 class GroupQueueInfo(Struct, frozen=True):
@@ -118,6 +122,11 @@ class GroupQueueInfo(Struct, frozen=True):
     """The group's first consumer has yet to choose where it starts."""
 
 
+def offsets_within(ranges: Iterable[tuple[int, int]], start: int, end: int) -> int:
+    """Return how many of the offsets [start, end) lie in some ranges, each given by its first offset and its end."""
+    return sum(max(min(after, end) - max(first, start), 0) for first, after in ranges)
+
+
 class QueuePlan(Struct, frozen=True):
     """The plan of a reset for one queue: the group's ack watermark and next offset, and the offset that it moves to."""
 
@@ -131,22 +140,27 @@ class QueuePlan(Struct, frozen=True):
     """For a reset to a time: messages that may be from that time or later are gone."""
     until_offset: int | None = None
     """Where the replay epoch ends, if it has a bound."""
+    others_redrives: tuple[tuple[int, int], ...] = ()
+    """The first offset and the end of each range that was redriven for other groups. No count includes them."""
 
     @property
     def reapplied(self) -> int:
         """How many messages would get a new replay epoch."""
         end = self.end_offset if self.until_offset is None else self.until_offset
-        return max(end - self.target_offset, 0)
+        return self._messages_between(self.target_offset, end)
 
     @property
     def replayed(self) -> int:
         """How many messages below the group's cursor will be delivered again."""
-        return max(self.next_offset - self.target_offset, 0)
+        return self._messages_between(self.target_offset, self.next_offset)
 
     @property
     def skipped(self) -> int:
         """An upper bound on the unfinished messages that the group will not get."""
-        return max(self.target_offset - self.floor_offset, 0)
+        return self._messages_between(self.floor_offset, self.target_offset)
+
+    def _messages_between(self, start: int, end: int) -> int:
+        return max(end - start, 0) - offsets_within(self.others_redrives, start, end)
 
 
 class GroupPosition(Struct, frozen=True):

@@ -222,6 +222,12 @@ class QueueState(Struct, frozen=True):
     No command's result may depend on this field, because a replica that ran a version before 15 lacks it.
     """
     purges: Purges | None = None
+    redriven: int = 0
+    redriven_from: int = 0
+    """How many visible offsets hold redriven copies, and an offset below which none of those lies.
+
+    Stored data: copies from before state machine version 21 are not counted.
+    """
 
 
 class Source(Struct, frozen=True):

@@ -40,6 +40,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   whether its retention is explicit, and a mirror's copy whether it was published outside a transaction.
   A reapplied message stays a repair when it is redriven, and a redriven message stores where it first stood.
 - 21: finished messages can be appended again in a new replay epoch, and overtaken ones are left out.
+  A queue counts its redriven copies.
 """
 MACHINE_VERSION_MIN = 20
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -64,6 +65,7 @@ REDRIVE_DISTANCES_VERSION = 20
 CREATION_TIMES_VERSION = 20
 UNREAD_VERSION = 20
 REDELIVERY_CHECKS_VERSION = 21
+REDRIVE_COUNTS_VERSION = 21
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):

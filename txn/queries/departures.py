@@ -5,11 +5,12 @@ from __future__ import annotations
 from tallymq.txn.consumption import departure
 from tallymq.txn.consumption.group import present
 from tallymq.txn.model import keys
-from tallymq.txn.model.answers import GroupInfo
+from tallymq.txn.model.answers import GroupInfo, offsets_within
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.state import CursorState, InFlightRange
+from tallymq.txn.model.state import CursorState, InFlightRange, QueueState
 from tallymq.txn.model.types import View
+from tallymq.txn.queries import redrives
 
 RANGES_READ_MAX = 1_024
 """A queue with more ranges in flight is taken to have a running lease."""
@@ -35,6 +36,19 @@ def has_running_lease(view: View, group: str, topic_id: int, queue: int, now_ms:
     start = keys.in_flight_key(keys.cursor_id_of(topic_id, queue, state.number), 0)
     ranges = [each for _, each in draft.range(start, keys.offsets_end(start), RANGES_READ_MAX, InFlightRange)]
     return len(ranges) == RANGES_READ_MAX or any(each.lease and each.due_ms > now_ms for each in ranges)
+
+
+def others_redrives_ahead(view: View, group: str, topic: str, number: int, start: int) -> int:
+    """Return how many of a queue's offsets from `start` on were redriven for other groups."""
+    draft = reading(view)
+    queue = draft.get(keys.queue_key(topic, number), QueueState)
+    if queue is None or not queue.redriven:
+        return 0
+    state = present(draft, group)
+    # No group has the number 0.
+    cursor_id = keys.cursor_id_of(queue.topic_id, number, 0 if isinstance(state, Rejection) else state.number)
+    ranges = redrives.ranges_of_others(draft, cursor_id, queue, start, queue.next_offset)
+    return offsets_within(ranges, start, queue.next_offset)
 
 
 def is_departing(view: View, group: str, topic_id: int, queue: int) -> bool:

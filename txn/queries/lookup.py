@@ -227,6 +227,7 @@ def _queue_info(topic: str, queue: int, state: QueueState) -> QueueInfo:
         held=state.held,
         split_count=0 if state.split is None else state.split.queue_count,
         options=state.options,
+        redriven=state.redriven,
     )
 
 

@@ -11,6 +11,7 @@ from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import CursorState, PendingReset, QueueState, ResetLog
 from tallymq.txn.model.types import Reset, View
+from tallymq.txn.queries import redrives
 
 
 def offset_at(view: View, topic: str, number: int, time_ms: int) -> int:
@@ -30,9 +31,10 @@ def plan(view: View, group: str, topic: str, topic_id: int, number: int, offset:
     target = offset_at(view, topic, number, time_ms) if time_ms else min(max(offset, first), end)
     is_trimmed = 0 < first == target and 0 < time_ms <= (queue.trimmed_ms or time_ms)
     cursor_id, cursor = _cursor(draft, group, topic_id, number)
-    if cursor is None:
-        return QueuePlan(number, first, end, first, first, target, is_trimmed)
-    return QueuePlan(number, first, end, watermark_of(draft, cursor_id, cursor), cursor.next_offset, target, is_trimmed)
+    watermark = first if cursor is None else watermark_of(draft, cursor_id, cursor)
+    next_offset = first if cursor is None else cursor.next_offset
+    others = redrives.ranges_of_others(draft, cursor_id, queue, min(target, watermark), end)
+    return QueuePlan(number, first, end, watermark, next_offset, target, is_trimmed, others_redrives=others)
 
 
 def last_reset_ms(view: View, group: str, topic_id: int, number: int) -> int:
@@ -44,7 +46,8 @@ def last_reset_ms(view: View, group: str, topic_id: int, number: int) -> int:
 def _cursor(draft: Draft, name: str, topic_id: int, number: int) -> tuple[bytes, CursorState | None]:
     group = present(draft, name)
     if isinstance(group, Rejection):
-        return b"", None
+        # No group has the number 0.
+        return keys.cursor_id_of(topic_id, number, 0), None
     cursor_id = keys.cursor_id_of(topic_id, number, group.number)
     return cursor_id, draft.get(keys.cursor_key(cursor_id), CursorState)
 

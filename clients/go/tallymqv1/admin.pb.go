@@ -1387,7 +1387,9 @@ type Queue struct {
 	// [messages, 0 to 2^63 - 1]
 	Held uint64 `protobuf:"varint,9,opt,name=held,proto3" json:"held,omitempty"`
 	// Size of the delayed records; an estimate for those stored before version 0.5.0. [bytes, 0 to 2^63 - 1]
-	DelayedBytes  uint64 `protobuf:"varint,10,opt,name=delayed_bytes,json=delayedBytes,proto3" json:"delayed_bytes,omitempty"`
+	DelayedBytes uint64 `protobuf:"varint,10,opt,name=delayed_bytes,json=delayedBytes,proto3" json:"delayed_bytes,omitempty"`
+	// Offsets that hold no message of their own, but a copy that was redriven for one group. [messages, 0 to 2^63 - 1]
+	Redriven      uint64 `protobuf:"varint,11,opt,name=redriven,proto3" json:"redriven,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1488,6 +1490,13 @@ func (x *Queue) GetHeld() uint64 {
 func (x *Queue) GetDelayedBytes() uint64 {
 	if x != nil {
 		return x.DelayedBytes
+	}
+	return 0
+}
+
+func (x *Queue) GetRedriven() uint64 {
+	if x != nil {
+		return x.Redriven
 	}
 	return 0
 }
@@ -2230,7 +2239,11 @@ type PurgeTopicReply struct {
 	// The token that purges what a dry run has counted, and nothing that was stored later. [place, 39 bytes]
 	Start []byte `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
 	// The token for the next part; empty if this is the last. [place, 0 or 39 bytes]
-	Next          []byte `protobuf:"bytes,6,opt,name=next,proto3" json:"next,omitempty"`
+	Next []byte `protobuf:"bytes,6,opt,name=next,proto3" json:"next,omitempty"`
+	// In a dry run: redriven copies that go too. `messages` leaves them out. [messages, 0 to 2^63 - 1]
+	Redriven uint64 `protobuf:"varint,7,opt,name=redriven,proto3" json:"redriven,omitempty"`
+	// In a dry run: the dead letters of all groups on the queue, which stay. [messages, 0 to 2^63 - 1]
+	DeadLetters   uint64 `protobuf:"varint,8,opt,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2305,6 +2318,20 @@ func (x *PurgeTopicReply) GetNext() []byte {
 		return x.Next
 	}
 	return nil
+}
+
+func (x *PurgeTopicReply) GetRedriven() uint64 {
+	if x != nil {
+		return x.Redriven
+	}
+	return 0
+}
+
+func (x *PurgeTopicReply) GetDeadLetters() uint64 {
+	if x != nil {
+		return x.DeadLetters
+	}
+	return 0
 }
 
 // What a purge takes from a consumer group.
@@ -20523,7 +20550,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\a \x01(\x04H\x00R\tsizeBytes\x88\x01\x01\x122\n" +
 	"\x15has_default_retention\x18\b \x01(\bR\x13hasDefaultRetentionB\r\n" +
-	"\v_size_bytes\"\xa0\x02\n" +
+	"\v_size_bytes\"\xbc\x02\n" +
 	"\x05Queue\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\rR\x05queue\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x16\n" +
@@ -20536,7 +20563,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\frecord_bytes\x18\b \x01(\x04R\vrecordBytes\x12\x12\n" +
 	"\x04held\x18\t \x01(\x04R\x04held\x12#\n" +
 	"\rdelayed_bytes\x18\n" +
-	" \x01(\x04R\fdelayedBytes\"\xb0\x01\n" +
+	" \x01(\x04R\fdelayedBytes\x12\x1a\n" +
+	"\bredriven\x18\v \x01(\x04R\bredriven\"\xb0\x01\n" +
 	"\x12CreateTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vqueue_count\x18\x02 \x01(\rR\n" +
@@ -20592,7 +20620,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\rsince_time_ms\x18\x04 \x01(\x03R\vsinceTimeMs\x12$\n" +
 	"\x0ebefore_time_ms\x18\x05 \x01(\x03R\fbeforeTimeMs\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12\x14\n" +
-	"\x05after\x18\a \x01(\fR\x05after\"\xbf\x01\n" +
+	"\x05after\x18\a \x01(\fR\x05after\"\xfe\x01\n" +
 	"\x0fPurgeTopicReply\x12\x1a\n" +
 	"\bmessages\x18\x01 \x01(\x04R\bmessages\x12-\n" +
 	"\x06groups\x18\x02 \x03(\v2\x15.tallymq.v1.PurgeLossR\x06groups\x12\x1d\n" +
@@ -20600,7 +20628,9 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"has_hidden\x18\x03 \x01(\bR\thasHidden\x12\x18\n" +
 	"\aundated\x18\x04 \x01(\x04R\aundated\x12\x14\n" +
 	"\x05start\x18\x05 \x01(\fR\x05start\x12\x12\n" +
-	"\x04next\x18\x06 \x01(\fR\x04next\"=\n" +
+	"\x04next\x18\x06 \x01(\fR\x04next\x12\x1a\n" +
+	"\bredriven\x18\a \x01(\x04R\bredriven\x12!\n" +
+	"\fdead_letters\x18\b \x01(\x04R\vdeadLetters\"=\n" +
 	"\tPurgeLoss\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
 	"\bmessages\x18\x02 \x01(\x04R\bmessages\"Z\n" +

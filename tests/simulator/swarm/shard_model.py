@@ -147,6 +147,11 @@ class ShardModel:
             dated = [each for _, each in pairs(self.view, prefix, DelayedState) if each.published_ms]
             if queue.dated_bytes != sum(map(usage.size_of, dated)):
                 raise Violation(f"usage: {queue} has the delayed messages {dated}")
+            prefix = keys.ENTRIES + keys.queue_id_of(queue.topic_id, number)
+            copies = [each for _, each in pairs(self.view, prefix, QueueEntry) if each.redrive is not None]
+            counted = sum(each.count for each in copies if each.first_offset >= queue.redriven_from)
+            if queue.redriven not in (0, counted):
+                raise Violation(f"usage: {queue} has the redriven copies {copies}")
             holders = {group.name for group in groups if topic in held_topics(group.options)}
             if missing := holders - lookup.group_watermarks(self.view, topic, number).keys():
                 raise Violation(f"retention: {missing} do not hold queue {number} of {topic}")

@@ -55,7 +55,7 @@ class Totals(NamedTuple):
 
 def _totals(queues: Sequence[pb.Queue]) -> Totals:
     rows = [
-        (q.next_offset - q.first_offset, q.record_bytes + q.delayed_bytes, q.in_doubt, q.delayed, q.held)
+        (q.next_offset - q.first_offset - q.redriven, q.record_bytes + q.delayed_bytes, q.in_doubt, q.delayed, q.held)
         for q in queues
     ]
     return Totals(*map(sum, zip((0, 0, 0, 0, 0), *rows, strict=True)))
