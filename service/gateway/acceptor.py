@@ -22,7 +22,8 @@ from tallymq.service.core.broker import Broker
 from tallymq.service.core.clients.sockets import address_of_peer
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.forwarding.rpc import Rpc
-from tallymq.service.fronts.grpc.calls import GenericHandler
+from tallymq.service.core.identity.authenticator import certified_principal
+from tallymq.service.fronts.grpc.calls import GenericHandler, caller_of
 from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.gateway.admission import Admission, GatewayHello, GatewayRejected, NodeHello
 from tallymq.service.gateway.backend import Backend
@@ -100,8 +101,9 @@ class GatewayAcceptor:
 
     async def _serve(self, context: Context, *, is_tls: bool) -> None:
         link, address = Link(context.read, context.write), context.peer()
+        is_local = not certified_principal(caller_of(context)).is_public
         try:
-            hello = await self._handshake(link, address, is_tls=is_tls)
+            hello = await self._handshake(link, address, is_tls=is_tls, is_local=is_local)
             if self._cluster.node in hello.linked_nodes:
                 await link.send_hello(NodeHello(self._cluster.node, self._cluster.name))
             else:
@@ -118,7 +120,7 @@ class GatewayAcceptor:
         finally:
             self._addresses.discard(address_of_peer(address))
 
-    async def _handshake(self, link: Link, address: str, *, is_tls: bool) -> GatewayHello:
+    async def _handshake(self, link: Link, address: str, *, is_tls: bool, is_local: bool) -> GatewayHello:
         """Return the hello of an acceptable gateway. Raises GatewayRejected, LinkClosed."""
         if len(self._handshakes) >= HANDSHAKES_MAX:
             evicted = first_of_busiest(self._handshakes)
@@ -129,13 +131,13 @@ class GatewayAcceptor:
         self._handshakes[timeout] = address
         try:
             async with timeout:
-                return await self._authenticate(link, is_tls=is_tls)
+                return await self._authenticate(link, is_tls=is_tls, is_local=is_local)
         except TimeoutError:
             raise LinkClosed("the handshake timed out") from None
         finally:
             self._handshakes.pop(timeout, None)
 
-    async def _authenticate(self, link: Link, *, is_tls: bool) -> GatewayHello:
+    async def _authenticate(self, link: Link, *, is_tls: bool, is_local: bool) -> GatewayHello:
         if not self._gateways_max:
             raise GatewayRejected("the node accepts no gateways: its gateways_max is 0")
         try:
@@ -144,7 +146,7 @@ class GatewayAcceptor:
                 if self._tls is None:
                     raise GatewayRejected("the node has no peer_certificate and peer_ca: give both ends one, or none")
                 certificate = await link.start_tls(self._tls, server_side=True)
-            self._admission.check_certificate(certificate)
+            self._admission.check_certificate(certificate, is_local=is_local)
             hello = await link.receive_hello(GatewayHello)
         except LinkClosed as closed:
             raise GatewayRejected(str(closed)) from None

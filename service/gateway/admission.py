@@ -87,14 +87,21 @@ class Admission:
     def __init__(self, settings: ServerSettings) -> None:
         self._cluster = settings.cluster
         self._own = client_rules(settings)
+        self._is_insecure = settings.insecure
         self._names_matter = bool(self._own.requires_certificate or settings.operators or nodes_need_name(settings))
 
-    def check_certificate(self, certificate: dict[str, Any] | None) -> None:
-        """Raise GatewayRejected unless a verified certificate, or None for none, entitles its holder to a link."""
+    def check_certificate(self, certificate: dict[str, Any] | None, *, is_local: bool) -> None:
+        """Raise GatewayRejected unless a verified certificate, or None for none, entitles its holder to a link.
+
+        `is_local` says whether the link comes from this machine, and through no proxy.
+        """
         if certificate is not None and not is_of_gateway(certificate):
             raise GatewayRejected(f"its certificate is a node's or a client's, not a gateway's: {MAKE_CERTIFICATE}")
         if certificate is None and (self._own.is_tls or self._names_matter):
             raise GatewayRejected(f"a gateway needs a certificate of the cluster's authority: {MAKE_CERTIFICATE}")
+        if certificate is None and not is_local and not self._is_insecure:
+            # Anyone who reaches the proxy could start a gateway, and be that gateway's local client.
+            raise GatewayRejected(f"a gateway that connects through a proxy needs a certificate: {MAKE_CERTIFICATE}")
 
     def check_hello(self, hello: GatewayHello, *, has_certificate: bool) -> None:
         """Raise GatewayRejected if a gateway is too old, is for another cluster, or would weaken the clients' rules."""

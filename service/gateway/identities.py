@@ -53,4 +53,6 @@ def accepted(claimed: Principal, clients: ClientRules, *, has_certificate: bool)
     may_name = clients.requires_certificate if is_certified else claimed.credential != SYSTEM.credential
     if has_certificate and may_name:
         return claimed
-    return Principal(is_public=clients.is_public, source=claimed.source[:SOURCE_LENGTH_MAX] if has_certificate else "")
+    # Only the gateway sees that a request came through a proxy. Even a gateway without a certificate may say so.
+    is_public = clients.is_public or claimed.is_public
+    return Principal(is_public=is_public, source=claimed.source[:SOURCE_LENGTH_MAX] if has_certificate else "")

@@ -4,7 +4,6 @@ import http.client
 import json
 import os
 import queue
-import re
 import ssl
 import uuid
 from contextlib import closing
@@ -23,10 +22,10 @@ from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tests.console.api import Api
 from tests.console.browser import Console, address_of
 from tests.support.gateways import running_gateways
-from tests.support.haproxy import PAGE, haproxy
 from tests.support.nginx import nginx
 from tests.support.nodes import Cluster, Node
 from tests.support.ports import free_port
+from tests.support.proxy_guide import configurations, issue_certificate, running_proxy
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_haproxy, pytest.mark.needs_nginx]
@@ -80,11 +79,8 @@ def site(tmp_path_factory):
     """A node that enforces authorization, and its gateways."""
     folder = tmp_path_factory.mktemp("proxies")
     certificates = folder / "certs"
-    authority = Authority.open(certificates)
-    for name in ("node-1", "proxy"):
-        authority.issue(name, ["127.0.0.1"], days=365)
-    chain = b"".join((certificates / name).read_bytes() for name in ("proxy.pem", "proxy-key.pem"))
-    (certificates / "proxy-chain.pem").write_bytes(chain)
+    Authority.open(certificates).issue("node-1", ["127.0.0.1"], days=365)
+    issue_certificate(certificates)
     files = {"peer_certificate": "node-1.pem", "peer_key": "node-1-key.pem", "peer_ca": "ca.pem"}
     with Cluster.create(folder, 1, {key: certificates / name for key, name in files.items()}) as cluster:
         cluster.start()
@@ -97,16 +93,13 @@ def site(tmp_path_factory):
             yield Site(gateways, certificates, f"{key_id}:{secret}")
 
 
-@pytest.fixture(scope="module", params=["haproxy", "nginx"])
+@pytest.fixture(scope="module", params=[each for each in configurations() if not each.passes_tcp], ids=str)
 def proxy(request, site, tmp_path_factory):
     """The guide's text, with only the addresses and the folder of the certificates changed."""
     proxy, (first, second) = Proxy(site, free_port(), free_port()), site.gateways
-    text = re.search(rf"```{request.param}\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[1]
     ports = {7000: proxy.grpc_port, 7080: first.client_port, 7180: second.client_port}
     ports |= {7002: proxy.http_port, 7082: first.metrics_port, 7182: second.metrics_port}
-    text = re.sub(r"\b7\d{3}\b", lambda found: str(ports[int(found[0])]), text)
-    text = re.sub(r"(bind|listen) :?(?=\d)", r"\1 127.0.0.1:", text).replace("/etc/tallymq", str(site.certificates))
-    with {"haproxy": haproxy, "nginx": nginx}[request.param](tmp_path_factory.mktemp("proxy"), text, proxy.http_port):
+    with running_proxy(request.param, tmp_path_factory.mktemp("proxy"), site.certificates, ports):
         wait_for("a gateway to be healthy", lambda: proxy.send("GET /health")[0] == 200)
         yield proxy
 

@@ -35,6 +35,8 @@ def round_robin(folder: Path, servers: Sequence[Node]) -> Iterator[Proxy]:
     # Take the page's configuration up to the first server of the gRPC section.
     text = re.search(r"```haproxy\n(.*?)^ +server ", PAGE.read_text("utf-8"), re.DOTALL | re.MULTILINE)[1] + LOGGING
     text = re.sub(r"^( +bind) .*", rf"\1 {proxy.address} proto h2", text, flags=re.MULTILINE)
+    # The tests' clients have no keys, so the servers must take them for local ones.
+    text = text.replace("    option forwardfor\n", "")
     text += "".join(f"    server {one.name} {one.client_address} port {one.metrics_port}\n" for one in servers)
     with haproxy(folder, text, port):
         yield proxy

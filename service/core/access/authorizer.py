@@ -43,7 +43,7 @@ class Principal(NamedTuple):
     name: str = ""
     """A user's name, a certificate's common name or `jwt:SUBJECT`; empty for an anonymous caller."""
     is_public: bool = False
-    """Whether it called from another host, or anonymously through a gateway that other hosts can reach."""
+    """Whether it called from another host or through a proxy, or anonymously through a gateway beyond loopback."""
     source: str = ""
     """The client's host, without a port."""
     credential: str = ""
@@ -285,7 +285,7 @@ class Authorizer:
     def _denial_of_other_host(self, principal: Principal, action: Action, resource: Resource) -> Refused | None:
         """While the mode is off: hold a caller to its grants, so that a forgotten `auth enable` opens nothing."""
         if not principal.name:
-            message = "A client on another host needs an access key. Only loopback is exempt."
+            message = "A client on another host or behind a proxy needs an access key."
             return Refused(Error.UNAUTHENTICATED, message=message, hint=_HOW_TO_GET_A_KEY)
         # The operator has chosen the holders of certificates, and an administrator could grant itself anything.
         is_certified = principal.direct().credential == "certificate"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 import ipaddress
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -21,13 +21,17 @@ from tallymq.service.core.identity.failures import FailedLogins
 HEADERS_MAX = 4
 """The `authorization` headers of a request that are looked at. A proxy may add its own to the client's."""
 _SIGNED, _SIGNED_BYTES = "signed", "signed-base64"
+_LOCAL_SOURCES = ("127.0.0.1", "::1")
+"""The addresses from which this machine's programs connect. A proxy may use another one, as Istio does 127.0.0.6."""
+_PROXY_HEADERS = ("forwarded", "via", "x-real-ip")
+_PROXY_HEADER_PREFIX = "x-forwarded-"
 
 Verify = Callable[[str, str, bool, bool], Awaitable[Principal | None]]
 """See `Verifier.verify`."""
 
 
 class Caller(NamedTuple):
-    """What a connection tells about its client."""
+    """What a connection and a request on it tell about the client."""
 
     source: str
     """The IP address."""
@@ -38,6 +42,8 @@ class Caller(NamedTuple):
     """When that certificate was issued."""
     certificate_end_ms: int = 0
     """When it expires. That ends no open connection, so it is no part of the principal."""
+    is_proxied: bool = False
+    """Whether the request has a proxy's header. The source then says nothing about the client."""
 
 
 class Signature(NamedTuple):
@@ -102,6 +108,11 @@ def certified_principal(caller: Caller) -> Principal:
     return _of_connection(caller)[0]
 
 
+def has_proxy_header(names: Iterable[str]) -> bool:
+    """Return whether a request with these header names came through a proxy."""
+    return any(name in _PROXY_HEADERS or name.startswith(_PROXY_HEADER_PREFIX) for name in map(str.lower, names))
+
+
 def protects_secrets(caller: Caller) -> bool:
     """Return whether a connection uses TLS or loopback."""
     return _of_connection(caller)[1]
@@ -122,19 +133,22 @@ def check_protected(is_protected: bool) -> None:
 @lru_cache(4_096)
 def _of_connection(caller: Caller) -> tuple[Principal, bool]:
     """Return the principal without a credential, and whether secrets may travel on the connection."""
-    source, is_loopback = caller.source, False
+    source = caller.source
+    is_loopback = False
     try:
         ip = ipaddress.ip_address(source)
     except ValueError:
         pass
     else:
         ip = getattr(ip, "ipv4_mapped", None) or ip
-        source, is_loopback = str(ip), ip.is_loopback
+        source = str(ip)
+        is_loopback = ip.is_loopback
     name = caller.certified_name
     credential = "certificate" if name else ""
-    principal = Principal(
-        name, is_public=not is_loopback, source=source, credential=credential, issued_ms=caller.issued_ms
-    )
+    # A client that forges a proxy's header only loses trust.
+    is_public = caller.is_proxied or source not in _LOCAL_SOURCES
+    principal = Principal(name, is_public=is_public, source=source, credential=credential, issued_ms=caller.issued_ms)
+    # A proxy on this machine may end TLS, so all of loopback protects secrets.
     return principal, caller.is_tls or is_loopback
 
 

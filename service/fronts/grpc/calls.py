@@ -19,7 +19,7 @@ from tallymq.service.auth.revocation import validity_ms
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, from_exception
-from tallymq.service.core.identity.authenticator import Caller, certified_principal
+from tallymq.service.core.identity.authenticator import Caller, certified_principal, has_proxy_header
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.operations.retries import for_call
 from tallymq.service.core.shares.time_slices import SharedTimeSlice
@@ -41,20 +41,23 @@ log = structlog.get_logger("tallymq.service")
 
 
 def caller_of(context: Context) -> Caller:
-    """Return what the connection of a call tells about its client. Raises Refused."""
+    """Return what a call and its connection tell about its client. Raises Refused."""
     security = context.auth_context()
     is_tls = b"ssl" in security.get("transport_security_type", ())
     name = next(iter(security.get("x509_common_name", ())), b"")
-    return _caller(context.peer(), is_tls, name, next(iter(security.get("x509_pem_cert", ())), b"") if name else b"")
+    certificate = next(iter(security.get("x509_pem_cert", ())), b"") if name else b""
+    is_proxied = has_proxy_header([key for key, _ in context.invocation_metadata() or ()])
+    return _caller(context.peer(), is_tls, name, certificate, is_proxied)
 
 
 @lru_cache(CALLERS_CACHED)
-def _caller(peer: str, is_tls: bool, common_name: bytes, certificate: bytes) -> Caller:
+def _caller(peer: str, is_tls: bool, common_name: bytes, certificate: bytes, is_proxied: bool) -> Caller:
     """`peer` is a URI such as ipv4:10.0.0.1:5000 or ipv6:%5B::1%5D:5000."""
     name = common_name.decode("utf-8", "replace")
     check_text(name, 0, PRINCIPAL_BYTES_MAX, "the common name of the client's certificate")
     source = unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")
-    return Caller(source, is_tls, name, *(validity_ms(certificate) if certificate else ()))
+    issued_ms, end_ms = validity_ms(certificate) if certificate else (0, 0)
+    return Caller(source, is_tls, name, issued_ms, end_ms, is_proxied)
 
 
 def check_metadata(context: Context, cluster: str) -> list[str]:

@@ -11,7 +11,7 @@ from aiohttp import web
 from tallymq.service.config.addresses import is_ip, is_loopback
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.identity.authenticator import Caller
+from tallymq.service.core.identity.authenticator import Caller, has_proxy_header
 from tallymq.service.fronts.listening import certified_caller
 
 SUPERVISOR_HEADER = "X-Tallymq-Supervisor"
@@ -21,7 +21,6 @@ CALLER = web.RequestKey("caller", Caller)
 """Where a request that passed the guard holds its caller."""
 
 _HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+?)\.?)(?::[0-9]*)?")
-_PROXY_HEADERS = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-IP")
 
 
 class Guard:
@@ -38,16 +37,18 @@ class Guard:
         self._hosts = {address.host.lower().rstrip(".") for address in own if address} | set(settings.http_hosts)
 
     def caller_of(self, request: web.Request, *, allows_links: bool = False, any_origin: bool = False) -> Caller:
-        """Return what the connection of a request tells about its client. Raises Refused.
+        """Return what a request and its connection tell about its client. Raises Refused.
 
         `allows_links` admits a user who follows a link from another site, such as an alert, to a page.
         With `any_origin`, the handler must consider `is_cross_origin` itself.
         """
+        # The supervisor passes a proxy's headers on, so they count for its requests too.
+        is_proxied = has_proxy_header(request.headers)
         if self._secret and (claim := request.headers.get(SUPERVISOR_HEADER)):
             secret, name, source, scheme, issued, end, *_ = (*claim.split(" "), "", "", "", "", "")
             if hmac.compare_digest(secret.encode(errors="replace"), self._secret):
-                return Caller(source, scheme == "https", unquote(name), int(issued or 0), int(end or 0))
-        self._check_host(request)
+                return Caller(source, scheme == "https", unquote(name), int(issued or 0), int(end or 0), is_proxied)
+        self._check_host(request, is_proxied=is_proxied)
         is_link = allows_links and request.method == "GET" and request.headers.get("Sec-Fetch-Dest") == "document"
         if not (is_link or any_origin) and self.is_cross_origin(request):
             raise Refused(Error.CROSS_ORIGIN)
@@ -55,8 +56,9 @@ class Guard:
         if self._needs_tls and not is_tls:
             raise Refused(Error.TLS_REQUIRED)
         if not self._needs_certificate:
-            return Caller(request.remote or "", is_tls)
-        return certified_caller(request.remote or "", request.get_extra_info("ssl_object"))
+            return Caller(request.remote or "", is_tls, is_proxied=is_proxied)
+        certified = certified_caller(request.remote or "", request.get_extra_info("ssl_object"))
+        return certified._replace(is_proxied=is_proxied)
 
     def check_page(self, request: web.Request) -> None:
         """Raise Refused unless a request for /metrics or /health uses TLS where it must: beyond loopback."""
@@ -88,12 +90,12 @@ class Guard:
     def _is_known(self, host: str) -> bool:
         return is_loopback(host) or (not self._is_local_only and (is_ip(host) or host in self._hosts))
 
-    def _check_host(self, request: web.Request) -> None:
+    def _check_host(self, request: web.Request, *, is_proxied: bool) -> None:
         """Reject DNS rebinding, in which a web page points its own name at this server. An IP address has no DNS."""
         host = _host_of(request.headers.get("Host", "localhost"))
         if not self._is_known(host):
             raise Refused(Error.UNKNOWN_HOST, host)
-        if self._is_local_only and any(name in request.headers for name in _PROXY_HEADERS):
+        if self._is_local_only and is_proxied:
             raise Refused(Error.UNKNOWN_HOST, "the request came through a proxy")
 
 

@@ -38,9 +38,12 @@ def test_an_anonymous_caller_on_another_host_is_told_how_to_get_a_key(action):
 
 @pytest.mark.parametrize(
     ("source", "is_allowed"),
-    [("127.0.0.1", True), ("::1", True), ("::ffff:127.0.0.1", True), ("::ffff:192.0.2.1", False), ("", False)],
+    [
+        *((local, True) for local in ("127.0.0.1", "::1", "::ffff:127.0.0.1")),
+        *((other, False) for other in ("127.0.0.6", "::ffff:127.0.0.6", "::6", "::ffff:192.0.2.1", "")),
+    ],
 )
-def test_only_loopback_is_this_machine(source, is_allowed):
+def test_only_the_first_loopback_address_is_this_machine(source, is_allowed):
     assert Authorizer().allows(certified_principal(Caller(source)), Action.PUBLISH, ORDERS) is is_allowed
 
 
