@@ -54,7 +54,7 @@ async def test_metrics_on_loopback_are_not_served_under_a_foreign_name(tmp_path:
 
 
 async def test_a_load_balancer_is_accepted_by_its_configured_name(tmp_path: Path) -> None:
-    async with http_node(tmp_path, http_hosts="https://MQ.example:443/, second.example") as http:
+    async with http_node(tmp_path, http_hosts="https://MQ.example:443/, second.example", insecure="true") as http:
         for host in ("mq.example", "second.example:8443", "192.0.2.1"):
             await http.ok("GET /v1/topics", headers={"Host": host, "X-Forwarded-For": "192.0.2.2"})
         assert (await http.send("GET /v1/topics", headers={"Host": "third.example"})).problem == (421, "UNKNOWN_HOST")
@@ -79,7 +79,8 @@ async def test_where_a_proxy_changes_the_host_only_the_browser_can_vouch_for_an_
 async def test_the_api_needs_tls_and_a_certificate_where_scrapers_need_neither(
     tmp_path: Path, authority: Authority
 ) -> None:
-    async with http_node(tmp_path, operators="alice", **tls_options(authority, requires_certificate=True)) as http:
+    tls = tls_options(authority, requires_certificate=True)
+    async with http_node(tmp_path, operators="alice", http_hosts="mq.example", **tls) as http:
         plain = http.url.replace("https:", "http:")
         assert (await http.send("GET /metrics", plain)).status == 200
         assert (await http.send("GET /health", ssl=client_tls(authority))).status == 200
