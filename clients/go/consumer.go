@@ -18,9 +18,6 @@ import (
 
 const (
 	outagePauseMax = 5 * time.Second
-	// freeLossesMax is how many database connections may break under a message's handler before it runs alone. From
-	// then on each loss uses an attempt, since the message may be the cause.
-	freeLossesMax = 4
 	// refusedPause is how long a worker rests after the database has refused it a connection because of a limit.
 	refusedPause = time.Second
 )
@@ -71,8 +68,9 @@ type consumer struct {
 	handle   func(context.Context, *Delivery) error
 	id       uint64
 	log      *slog.Logger
-	gate     *gate       // nil without a store
-	claim    *groupClaim // nil without a store
+	gate     *gate            // nil without a store
+	claim    *groupClaim      // nil without a store
+	losses   *lostConnections // nil without a store
 	watchdog *watchdog
 
 	deadLetters minuteCounter
@@ -294,14 +292,12 @@ func (k *consumer) process(w *work) {
 		}
 		k.dispatch()
 	}()
-	for retries, losses := 0, 0; ; retries++ {
-		unlock = k.takeTurn(w.batch.Suspect || losses >= freeLossesMax)
+	id := idOfRecord(w.batch, int(w.offset-w.batch.FirstOffset))
+	for retries := 0; ; retries++ {
+		unlock = k.takeTurn(w.batch.Suspect || k.losses.isSuspect(id))
 		result := k.attempt(w)
-		var waits *outage
-		if errors.As(result, &waits) && waits.lostConnection {
-			losses++
-		}
-		if waits == nil || losses > freeLossesMax {
+		waits, isOutage := errors.AsType[*outage](result)
+		if !isOutage {
 			err = result
 			return
 		}

@@ -141,6 +141,7 @@ func (o *Out) SetSagaResult(result any) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.isClosed {
+		o.client.log.Error(errResultTooLate.Error())
 		return errResultTooLate
 	}
 	if err != nil {

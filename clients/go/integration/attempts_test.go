@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -46,6 +47,41 @@ func TestPostponingIsNoFailureInSpansOrLogs(t *testing.T) {
 	equal(t, attributeOf(span, "error.type"), "")
 	equal(t, w.countLogs("a message failed"), 0)
 	equal(t, w.countLogs("give the delay a unit"), 0)
+}
+
+func TestPostponingKeepsConnectionInPool(t *testing.T) {
+	forDrivers(t, []string{"pgx", "postgresql"}, func(d *database) {
+		s := d.store(1, tallymq.Config{})
+		var calls atomic.Int64
+		s.handle(tallymq.HandlerOptions{}, func(context.Context, execer, *tallymq.Delivery, *tallymq.Out) error {
+			if calls.Add(1) < 3 {
+				return tallymq.Postpone(time.Millisecond)
+			}
+			return nil
+		})
+		d.publish(s.client, "k", "")
+		d.start(s.run)
+		d.waitUntilDrained()
+		equal(d.T, len(d.proxy.conns.all()), 1)
+	})
+}
+
+const breakConnection = "SELECT pg_terminate_backend(pg_backend_pid())"
+
+func TestMessageThatBreaksEachConnectionGetsFreeRunsOnce(t *testing.T) {
+	forDrivers(t, []string{"pgx", "postgresql"}, func(d *database) {
+		s := d.store(1, tallymq.Config{})
+		var attempts list[int]
+		s.handle(tallymq.HandlerOptions{}, func(_ context.Context, exec execer, m *tallymq.Delivery, _ *tallymq.Out) error {
+			attempts.add(m.Attempt)
+			exec(breakConnection)
+			return nil
+		})
+		d.publish(s.client, "k", "")
+		d.start(s.run)
+		wantText(d.T, d.deadLetters(1)[0].Reason, "has broken 7 times")
+		equal(d.T, attempts.all(), []int{1, 1, 1, 1, 1, 2, 3})
+	})
 }
 
 func TestPostponingWithoutUnitWarns(t *testing.T) {

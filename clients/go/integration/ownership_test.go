@@ -143,3 +143,20 @@ func TestWorkAfterHandlersEndIsRefused(t *testing.T) {
 		equal(d.T, d.effects(), nil)
 	})
 }
+
+func TestLateStatementIsLoggedOnce(t *testing.T) {
+	forDrivers(t, []string{"pgx", "sqlite"}, func(d *database) {
+		const warning = "a statement has used a transaction after its function had returned"
+		s := d.store(1, tallymq.Config{})
+		var kept execer
+		must(d.T, s.transact(d.ctx, func(exec execer, _ *tallymq.Out) error {
+			kept = exec
+			return onOtherGoroutine(func() error { return exec(insert("in time")) })
+		}))
+		equal(d.T, d.countLogs(warning), 0)
+		kept(insert("late"))
+		kept(insert("later"))
+		equal(d.T, d.countLogs(warning), 1)
+		equal(d.T, d.effects(), []string{"in time"})
+	})
+}

@@ -18,7 +18,7 @@ import (
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
-const renameError = "would apply them again"
+const renameError = "would repeat or skip some"
 
 func (d *database) newName() string { return d.name + "-renamed" }
 
@@ -45,10 +45,10 @@ func collect(s *store, options tallymq.HandlerOptions) *list[string] {
 	return &bodies
 }
 
-// failGroupQuestionUntil returns a Config.Token with which only the question about the group fails.
+// failGroupQuestionUntil returns a Config.Token with which only the questions about groups fail.
 func failGroupQuestionUntil(mayAsk *atomic.Bool) func(context.Context) (string, error) {
 	return func(context.Context) (string, error) {
-		if !mayAsk.Load() && bytes.Contains(debug.Stack(), []byte("renameCheck")) {
+		if !mayAsk.Load() && bytes.Contains(debug.Stack(), []byte("askBroker")) {
 			return "", errExpected
 		}
 		return "", nil
@@ -229,6 +229,40 @@ func TestRenameCheckFindsTopicBehindFirstRowsOfLargeGroup(t *testing.T) {
 		d.exec("INSERT INTO tallymq_pruned VALUES ('%s', '%[1]s', 0, 1, 1)", d.name)
 		wantText(d.T, s.run(d.ctx), fmt.Sprintf("as group %q", d.name))
 	})
+}
+
+func TestRenameCheckFindsLargeGroupWithoutRowsOfOldestMessages(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
+		old := d.store(1, tallymq.Config{})
+		bodies := collect(old, tallymq.HandlerOptions{})
+		d.publish(old.client, "k", "old")
+		stop := d.start(old.run)
+		bodies.waitFor(d.T, 1)
+		stop()
+		d.exec("DELETE FROM tallymq_inbox")
+		d.exec("DELETE FROM tallymq_turn")
+		d.addLargeGroup(d.name)
+
+		s := d.store(1, tallymq.Config{Service: d.newName()})
+		collect(s, tallymq.HandlerOptions{})
+		ctx, cancel := context.WithTimeout(d.ctx, patience)
+		defer cancel()
+		wantText(d.T, s.run(ctx), fmt.Sprintf("as group %q", d.name))
+	})
+}
+
+func TestRenameCheckWaitsForBrokersAnswerAboutLargeGroup(t *testing.T) {
+	d := newDatabase(newWorld(t), "sqlite")
+	var mayAsk atomic.Bool
+	s := d.store(1, tallymq.Config{Token: failGroupQuestionUntil(&mayAsk)})
+	bodies := collect(s, tallymq.HandlerOptions{})
+	d.addLargeGroup("a-stranger")
+	d.publish(s.client, "k", "new")
+	d.start(s.run)
+	d.waitForLog("whether another group of this inbox consumes the topic")
+	equal(t, bodies.all(), nil)
+	mayAsk.Store(true)
+	equal(t, bodies.waitFor(t, 1), []string{"new"})
 }
 
 func TestNewHandlerStartsBesideLargeGroupOfAnotherTopic(t *testing.T) {

@@ -32,6 +32,8 @@ func (d *database) startParticipant(store *store, options tallymq.HandlerOptions
 		switch string(m.Body) {
 		case "decline":
 			return tallymq.Decline("no")
+		case "break":
+			return exec(breakConnection)
 		case "large":
 			out.SetSagaResult(strings.Repeat("é", 171))
 			return err
@@ -81,6 +83,13 @@ func TestParticipantAnswersRepeatsAndFailures(t *testing.T) {
 		equal(d.T, s.calls.all(), []string{"do", "decline", "undo", "large"})
 		equal(d.T, d.effects(), []string{"do", "undo"})
 		equal(d.T, len(d.deadLetters(3)), 3)
+	})
+}
+
+func TestParticipantAnswersCommandThatBreaksEachConnection(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		s := d.startParticipant(d.store(1, tallymq.Config{}), tallymq.HandlerOptions{})
+		wantText(d.T, s.ask(stepID(time.Now(), 1), "action", "break"), "has broken 7 times")
 	})
 }
 

@@ -102,8 +102,8 @@ func TestSQLiteSyncsItsCommitsUnlessThatIsOff(t *testing.T) {
 	}
 }
 
-func TestTCPTimeoutCanBeTurnedOff(t *testing.T) {
-	for timeout, want := range map[time.Duration]string{0: "30000", -1: "0"} {
+func TestTCPTimeoutIsSetOnlyOnRequest(t *testing.T) {
+	for timeout, want := range map[time.Duration]string{0: "0", -1: "0", time.Minute: "60000"} {
 		t.Run(fmt.Sprint(timeout), func(t *testing.T) {
 			d := newDatabase(newWorld(t), "pgx")
 			s := d.store(1, tallymq.Config{DatabaseTCPTimeout: timeout})

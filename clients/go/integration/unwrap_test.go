@@ -5,9 +5,11 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"net/netip"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgtype"
 	"golang.org/x/sync/errgroup"
 
 	"tallymq.example/tallymq"
@@ -42,10 +44,6 @@ func TestUnwrappedTransactionCannotEndEarly(t *testing.T) {
 		}
 		d.deadLetters(len(endings))
 		stop()
-		must(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, _ *tallymq.Out) error {
-			wantText(d.T, s.Enqueue(d.ctx, tx, d.message("k", "lost")), "use out.Publish")
-			return nil
-		}))
 		// No inbox row was ever committed, so no crash could have made a redelivery look like a duplicate.
 		equal(d.T, d.column("SELECT message_id FROM tallymq_inbox"), nil)
 		equal(d.T, d.effects(), nil)
@@ -157,6 +155,38 @@ func TestUnwrappedTransactionReadsAndWritesLikePlainOne(t *testing.T) {
 		wantText(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, _ *tallymq.Out) error {
 			return errorOf(tallysql.Unwrap(tx).Stmt(prepared).Exec())
 		}), "tallysql.Stmt")
+	})
+}
+
+func TestUnwrappedTransactionScansWhateverPoolScans(t *testing.T) {
+	forDrivers(t, []string{"postgresql"}, func(d *database) {
+		_, s := d.sqlStore(d.direct, tallymq.Config{})
+		const query = `SELECT 'raw', ARRAY['new', 'paid'], int4range(1, 5), NULL::int[], '{"a": 1}'::jsonb, '10.0.0.1'::inet, ` +
+			"ARRAY[[1, 2], [3, 4]], NULL::text"
+		scan := func(tx tallysql.Tx, last any) string {
+			var row struct {
+				Raw     sql.RawBytes
+				Tags    []string
+				Span    pgtype.Range[int32]
+				None    []int
+				Object  map[string]int
+				Address netip.Addr
+				Matrix  [][]int
+			}
+			rows, err := tx.QueryContext(d.ctx, query)
+			must(d.T, err)
+			defer rows.Close()
+			rows.Next()
+			err = rows.Scan(&row.Raw, &row.Tags, &row.Span, &row.None, &row.Object, &row.Address, &row.Matrix, last)
+			return fmt.Sprintf("%#v %v", row, err)
+		}
+		wantText(d.T, scan(d.direct, new(sql.NullString)), "[]int{3, 4}}} <nil>")
+		must(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, _ *tallymq.Out) error {
+			for _, last := range []any{new(sql.NullString), new(string)} { // NULL fits no string.
+				equal(d.T, scan(tallysql.Unwrap(tx), last), scan(d.direct, last))
+			}
+			return nil
+		}))
 	})
 }
 

@@ -5,8 +5,10 @@ import (
 	"context"
 	"database/sql"
 	sqldriver "database/sql/driver"
+	"errors"
 	"io"
 	"reflect"
+	"slices"
 )
 
 // Unwrap returns a store's Tx as a *sql.Tx, for code that takes no interface. A *sql.Tx, as from a unit test, is
@@ -110,8 +112,11 @@ func (s forwardedStmt) QueryContext(ctx context.Context, values []sqldriver.Name
 
 // forwardedRows passes on the values and the column types of the pool's driver.
 type forwardedRows struct {
+	sqldriver.Rows // Always nil: database/sql calls NextRow and ScanColumn in place of Next.
+
 	rows    *sql.Rows
 	columns []*sql.ColumnType
+	values  []any // of the current row
 }
 
 func forwardRows(rows *sql.Rows, err error) (sqldriver.Rows, error) {
@@ -124,16 +129,33 @@ func forwardRows(rows *sql.Rows, err error) (sqldriver.Rows, error) {
 
 func (r *forwardedRows) Close() error { return r.rows.Close() }
 
-func (r *forwardedRows) Next(values []sqldriver.Value) error {
+func (r *forwardedRows) NextRow() error {
 	if !r.rows.Next() {
 		return cmp.Or(r.rows.Err(), io.EOF)
 	}
-	targets := make([]any, len(values))
-	for i := range values {
-		targets[i] = (*any)(&values[i])
+	r.values = make([]any, len(r.columns))
+	targets := make([]any, len(r.columns))
+	for i := range targets {
+		targets[i] = &r.values[i]
 	}
 	return r.rows.Scan(targets...)
 }
+
+// ScanColumn leaves to the pool's driver what database/sql cannot convert, such as an array of PostgreSQL. The pool's
+// rows scan only whole rows, so doing that for each column would take quadratic time.
+func (r *forwardedRows) ScanColumn(scan sqldriver.ScanContext, index int, target any) error {
+	if sql.ConvertAssign(scan, target, r.values[index]) == nil {
+		return nil
+	}
+	targets := slices.Repeat([]any{skippedColumn{}}, len(r.columns))
+	targets[index] = target
+	err := r.rows.Scan(targets...)
+	return cmp.Or(errors.Unwrap(err), err) // The caller adds the column's name again.
+}
+
+type skippedColumn struct{}
+
+func (skippedColumn) Scan(any) error { return nil }
 
 // HasNextResultSet is called at the end of each result set. After the last one, the rows have closed themselves.
 func (r *forwardedRows) HasNextResultSet() bool {

@@ -60,6 +60,7 @@ type event struct {
 	TraceID string `json:"trace_id"`
 	payload
 
+	Lacks        []string       `json:"lacks,omitempty"`
 	LastAttempt  bool           `json:"last_attempt"`
 	FencingToken uint64         `json:"fencing_token,omitempty,string"`
 	Saga         map[string]any `json:"saga,omitempty"`
@@ -84,7 +85,7 @@ func main() {
 			}
 		}
 	}()
-	emit(event{Event: "hello"})
+	emit(event{Event: "hello", Lacks: []string{"tcp_timeout"}})
 	for stdin := json.NewDecoder(os.Stdin); stdin.More(); {
 		var next command
 		check(stdin.Decode(&next))

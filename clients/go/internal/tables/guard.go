@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"regexp"
 	"runtime"
@@ -23,6 +24,10 @@ var ErrControl = errors.New("tallymq: the function must not commit or roll back 
 // ErrEnded means that a transaction was no longer usable when the application's function returned.
 var ErrEnded = errors.New("tallymq: the transaction had failed or ended before its function returned, so its " +
 	"messages were not sent; return each SQL error, and run no statement that commits implicitly")
+
+// ErrNotOwn means that Enqueue has got something other than a transaction of the application's own.
+var ErrNotOwn = errors.New("tallymq: Enqueue needs a transaction that the caller has begun, such as a *sql.Tx or a " +
+	"pgx.Tx, so nothing was enqueued; in Transact and in handlers, use out.Publish")
 
 var errImplicitCommit = fmt.Errorf("%w; on MySQL, statements such as CREATE, TRUNCATE and LOCK commit", ErrControl)
 
@@ -77,6 +82,16 @@ type Guard struct {
 	isReset bool
 	// bypasses are the lines of the application that have taken the underlying connection.
 	bypasses []string
+	// lateLog is set from the return of the application's function until a late statement has been logged.
+	lateLog *slog.Logger
+}
+
+// Close records that the application's function has returned. The next statement is logged, because it comes from a
+// goroutine whose error nobody may see.
+func (g *Guard) Close(log *slog.Logger) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.lateLog = log
 }
 
 // NoteBypass is called by a method that hands out the underlying connection. It records that method's caller.
@@ -117,6 +132,11 @@ func (g *Guard) Refuse() error {
 func (g *Guard) Admit(script string) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if g.lateLog != nil {
+		g.lateLog.Error("tallymq: a statement has used a transaction after its function had returned, so its work " +
+			"may be lost; wait for each goroutine that uses tx")
+		g.lateLog = nil
+	}
 	heads := g.Dialect.heads(script)
 	isAmbiguous := len(heads) > 1 && g.Dialect.mayBeOneStatement(script)
 	isFlat := !slices.ContainsFunc(heads, g.Dialect.suggestsBody)
