@@ -61,7 +61,7 @@ def _postgresql() -> Generator[Statement, Rows, str]:
     statements = " ".join(f"ALTER SYSTEM SET {name} = {value};" for name, value in wanted.items())
     return (
         f"Run `{statements} SELECT pg_reload_conf();` one at a time, or set these in your provider's console. "
-        "tcp_user_timeout also ends a live client that stops reading a large result for that long. "
+        "tcp_user_timeout also ends a live client that reads a large result slowly, even without a pause. "
         "Behind PgBouncer, set these in pgbouncer.ini too: tcp_keepalive = 1, tcp_keepidle = 30, tcp_keepintvl = 10, "
         "tcp_keepcnt = 3, tcp_user_timeout = 60000."
     )

@@ -142,10 +142,15 @@ def an_outage_of_the_database_uses_no_attempts(rig: Rig) -> None:
 
 @scenario("outages")
 def a_message_that_breaks_every_connection_becomes_a_dead_letter(rig: Rig) -> None:
-    rig.broker.allow_attempts(1)
+    attempts = 2
+    free_runs = 4
+    runs = []
+    rig.broker.allow_attempts(attempts)
     rig.start()
     rig.broker.send("breaker")
-    rig.drain(lambda handler: play(rig, handler, rig.database.dialect.end_own_connection, "write", "throw"))
+    steps = (rig.database.dialect.end_own_connection, "write", "throw")
+    rig.drain(lambda handler: runs.append(play(rig, handler, *steps)))
+    assert len(runs) <= free_runs + attempts, f"the handler has run {len(runs)} times for {attempts} attempts"
     rig.deliver("next").apply()
     rig.drain()
     rig.expect_handled("next", dead=("breaker",))

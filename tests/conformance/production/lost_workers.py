@@ -230,7 +230,8 @@ def only_a_handlers_transaction_has_keepalives(rig: Rig) -> None:
         return found
 
     rig.start(workers=1)
-    expect("the settings by default", settings_in(rig, rig.deliver("default"), expression), "15 5 3 30000")
+    timeout_ms = defaults.split()[-1] if "tcp_timeout" in rig.program.lacks else "30000"
+    expect("the settings by default", settings_in(rig, rig.deliver("default"), expression), f"15 5 3 {timeout_ms}")
     sender = rig.program.begin("sender")
     sender.publish(rig.broker.outgoing)
     expect("a sender's settings", settings_in(rig, sender, expression), defaults)
