@@ -766,6 +766,20 @@ class LeaveTopicReply(_message.Message):
     was_member: bool
     def __init__(self, unread: _Optional[int] = ..., dead_letters: _Optional[int] = ..., was_member: bool = ...) -> None: ...
 
+class MoveGroupRequest(_message.Message):
+    __slots__ = ("group", "database")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    database: str
+    def __init__(self, group: _Optional[str] = ..., database: _Optional[str] = ...) -> None: ...
+
+class MoveGroupReply(_message.Message):
+    __slots__ = ("topics",)
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    topics: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, topics: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class StartGroupRequest(_message.Message):
     __slots__ = ("group", "topic", "like", "dry_run")
     GROUP_FIELD_NUMBER: _ClassVar[int]

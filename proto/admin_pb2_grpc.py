@@ -114,6 +114,11 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicReply.FromString,
                 _registered_method=True)
+        self.MoveGroup = channel.unary_unary(
+                '/tallymq.v1.Admin/MoveGroup',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.MoveGroupRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.MoveGroupReply.FromString,
+                _registered_method=True)
         self.StartGroup = channel.unary_unary(
                 '/tallymq.v1.Admin/StartGroup',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.StartGroupRequest.SerializeToString,
@@ -665,6 +670,13 @@ class AdminServicer(object):
 
     def LeaveTopic(self, request, context):
         """Takes a group off one of its topics.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def MoveGroup(self, request, context):
+        """Gives a group to the database on which its consumers wait.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1360,6 +1372,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.LeaveTopic,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicReply.SerializeToString,
+            ),
+            'MoveGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.MoveGroup,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.MoveGroupRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.MoveGroupReply.SerializeToString,
             ),
             'StartGroup': grpc.unary_unary_rpc_method_handler(
                     servicer.StartGroup,
@@ -2173,6 +2190,33 @@ class Admin(object):
             '/tallymq.v1.Admin/LeaveTopic',
             tallymq_dot_proto_dot_admin__pb2.LeaveTopicRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.LeaveTopicReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def MoveGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tallymq.v1.Admin/MoveGroup',
+            tallymq_dot_proto_dot_admin__pb2.MoveGroupRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.MoveGroupReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -74,6 +74,8 @@ class AdminStub:
     """Deletes a group."""
     LeaveTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LeaveTopicRequest, _admin_pb2.LeaveTopicReply]
     """Takes a group off one of its topics."""
+    MoveGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MoveGroupRequest, _admin_pb2.MoveGroupReply]
+    """Gives a group to the database on which its consumers wait."""
     StartGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StartGroupRequest, _admin_pb2.StartGroupReply]
     """Starts a group on a topic where another group stands."""
     ListUnfinishedMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnfinishedMessagesRequest, _admin_pb2.ListUnfinishedMessagesReply]
@@ -299,6 +301,8 @@ class AdminAsyncStub(AdminStub):
     """Deletes a group."""
     LeaveTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.LeaveTopicRequest, _admin_pb2.LeaveTopicReply]  # type: ignore[assignment]
     """Takes a group off one of its topics."""
+    MoveGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.MoveGroupRequest, _admin_pb2.MoveGroupReply]  # type: ignore[assignment]
+    """Gives a group to the database on which its consumers wait."""
     StartGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.StartGroupRequest, _admin_pb2.StartGroupReply]  # type: ignore[assignment]
     """Starts a group on a topic where another group stands."""
     ListUnfinishedMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnfinishedMessagesRequest, _admin_pb2.ListUnfinishedMessagesReply]  # type: ignore[assignment]
@@ -599,6 +603,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.LeaveTopicReply, _abc.Awaitable[_admin_pb2.LeaveTopicReply]]:
         """Takes a group off one of its topics."""
+
+    @_abc_1.abstractmethod
+    def MoveGroup(
+        self,
+        request: _admin_pb2.MoveGroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.MoveGroupReply, _abc.Awaitable[_admin_pb2.MoveGroupReply]]:
+        """Gives a group to the database on which its consumers wait."""
 
     @_abc_1.abstractmethod
     def StartGroup(

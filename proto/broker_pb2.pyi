@@ -78,18 +78,20 @@ class CancelReply(_message.Message):
     def __init__(self, already_cancelled: bool = ...) -> None: ...
 
 class PrepareTransactionRequest(_message.Message):
-    __slots__ = ("producer_group", "messages", "request_id", "check_after_ms", "database")
+    __slots__ = ("producer_group", "messages", "request_id", "check_after_ms", "database", "database_instance")
     PRODUCER_GROUP_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     CHECK_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_INSTANCE_FIELD_NUMBER: _ClassVar[int]
     producer_group: str
     messages: _containers.RepeatedCompositeFieldContainer[Message]
     request_id: str
     check_after_ms: int
     database: str
-    def __init__(self, producer_group: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., request_id: _Optional[str] = ..., check_after_ms: _Optional[int] = ..., database: _Optional[str] = ...) -> None: ...
+    database_instance: str
+    def __init__(self, producer_group: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., request_id: _Optional[str] = ..., check_after_ms: _Optional[int] = ..., database: _Optional[str] = ..., database_instance: _Optional[str] = ...) -> None: ...
 
 class PrepareTransactionReply(_message.Message):
     __slots__ = ("transaction_id", "id", "message_ids", "duplicate", "database")
@@ -184,7 +186,7 @@ class ChecksRequest(_message.Message):
     def __init__(self, producer_group: _Optional[str] = ..., heartbeat_ms: _Optional[int] = ...) -> None: ...
 
 class TransactionCheck(_message.Message):
-    __slots__ = ("transaction_id", "id", "request_id", "messages", "truncated", "prepare_time_ms", "attempt", "heartbeat", "database")
+    __slots__ = ("transaction_id", "id", "request_id", "messages", "truncated", "prepare_time_ms", "attempt", "heartbeat", "database", "database_instance")
     TRANSACTION_ID_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -194,6 +196,7 @@ class TransactionCheck(_message.Message):
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_INSTANCE_FIELD_NUMBER: _ClassVar[int]
     transaction_id: str
     id: str
     request_id: str
@@ -203,7 +206,8 @@ class TransactionCheck(_message.Message):
     attempt: int
     heartbeat: bool
     database: str
-    def __init__(self, transaction_id: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[CheckedMessage, _Mapping]]] = ..., truncated: bool = ..., prepare_time_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., heartbeat: bool = ..., database: _Optional[str] = ...) -> None: ...
+    database_instance: str
+    def __init__(self, transaction_id: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[CheckedMessage, _Mapping]]] = ..., truncated: bool = ..., prepare_time_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., heartbeat: bool = ..., database: _Optional[str] = ..., database_instance: _Optional[str] = ...) -> None: ...
 
 class CheckedMessage(_message.Message):
     __slots__ = ("id", "topic", "key", "tag", "headers", "body", "compression")
@@ -247,16 +251,18 @@ class ClaimGroupRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., database: _Optional[_Union[InboxDatabase, _Mapping]] = ..., is_fresh: bool = ..., token: _Optional[bytes] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class InboxDatabase(_message.Message):
-    __slots__ = ("dialect", "name", "id", "servers")
+    __slots__ = ("dialect", "name", "id", "servers", "instance")
     DIALECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     SERVERS_FIELD_NUMBER: _ClassVar[int]
+    INSTANCE_FIELD_NUMBER: _ClassVar[int]
     dialect: str
     name: str
     id: str
     servers: _containers.RepeatedCompositeFieldContainer[ServerHeartbeats]
-    def __init__(self, dialect: _Optional[str] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., servers: _Optional[_Iterable[_Union[ServerHeartbeats, _Mapping]]] = ...) -> None: ...
+    instance: str
+    def __init__(self, dialect: _Optional[str] = ..., name: _Optional[str] = ..., id: _Optional[str] = ..., servers: _Optional[_Iterable[_Union[ServerHeartbeats, _Mapping]]] = ..., instance: _Optional[str] = ...) -> None: ...
 
 class ServerHeartbeats(_message.Message):
     __slots__ = ("row", "first_time_ms", "last_time_ms")

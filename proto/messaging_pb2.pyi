@@ -35,7 +35,7 @@ LEASE_RESULT_OK: LeaseResult
 LEASE_RESULT_LOST: LeaseResult
 
 class Record(_message.Message):
-    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes", "database", "database_server")
+    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes", "database", "database_server", "database_instance")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TAG_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
@@ -47,6 +47,7 @@ class Record(_message.Message):
     PLAIN_BYTES_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     DATABASE_SERVER_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_INSTANCE_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     tag: str
     keys: _containers.RepeatedScalarFieldContainer[str]
@@ -58,7 +59,8 @@ class Record(_message.Message):
     plain_bytes: int
     database: int
     database_server: int
-    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ..., database: _Optional[int] = ..., database_server: _Optional[int] = ...) -> None: ...
+    database_instance: int
+    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ..., database: _Optional[int] = ..., database_server: _Optional[int] = ..., database_instance: _Optional[int] = ...) -> None: ...
 
 class Header(_message.Message):
     __slots__ = ("name", "value")

@@ -1085,7 +1085,7 @@ class PutTopicPolicy(_message.Message):
     def __init__(self, name: _Optional[str] = ..., policy: _Optional[_Union[TopicPolicy, _Mapping]] = ..., remove: bool = ...) -> None: ...
 
 class GroupOptions(_message.Message):
-    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms", "holds_messages", "max_rate_per_hour", "left_ms", "filter_setter", "inherited_filter_ms")
+    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms", "holds_messages", "max_rate_per_hour", "left_ms", "filter_setter", "inherited_filter_ms", "database_exclusions")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1098,6 +1098,7 @@ class GroupOptions(_message.Message):
     LEFT_MS_FIELD_NUMBER: _ClassVar[int]
     FILTER_SETTER_FIELD_NUMBER: _ClassVar[int]
     INHERITED_FILTER_MS_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_EXCLUSIONS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     paused: bool
     expires_after_ms: int
@@ -1110,7 +1111,20 @@ class GroupOptions(_message.Message):
     left_ms: int
     filter_setter: int
     inherited_filter_ms: int
-    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., holds_messages: bool = ..., max_rate_per_hour: _Optional[int] = ..., left_ms: _Optional[int] = ..., filter_setter: _Optional[int] = ..., inherited_filter_ms: _Optional[int] = ...) -> None: ...
+    database_exclusions: _containers.RepeatedCompositeFieldContainer[DatabaseExclusion]
+    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., holds_messages: bool = ..., max_rate_per_hour: _Optional[int] = ..., left_ms: _Optional[int] = ..., filter_setter: _Optional[int] = ..., inherited_filter_ms: _Optional[int] = ..., database_exclusions: _Optional[_Iterable[_Union[DatabaseExclusion, _Mapping]]] = ...) -> None: ...
+
+class DatabaseExclusion(_message.Message):
+    __slots__ = ("name", "id", "own_name", "own_id")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    OWN_NAME_FIELD_NUMBER: _ClassVar[int]
+    OWN_ID_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    id: str
+    own_name: str
+    own_id: str
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[str] = ..., own_name: _Optional[str] = ..., own_id: _Optional[str] = ...) -> None: ...
 
 class UpdateGroup(_message.Message):
     __slots__ = ("name", "options", "changed")

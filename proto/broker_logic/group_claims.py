@@ -1,13 +1,14 @@
 """Answers `ClaimGroup`: tells consumers whether their group runs on their database (`database_rivals`).
 
 Each consumer with an inbox keeps such a call open. Its subscriptions and fetches would not do: a busy consumer has
-none, and a waiting one must have none. Nothing is stored. Each reply has a token for the next call, from which a new
-leader learns who came first and who was waiting. The server and `memory://` share this logic.
+none, and a waiting one must have none. Only the exclusions are stored, in the group's options. Each reply has a token
+for the next call, from which a new leader learns who came first. The server and `memory://` share this logic.
 """
 
 from __future__ import annotations
 
 import math
+import re
 import secrets
 import zlib
 from collections import OrderedDict
@@ -18,7 +19,8 @@ import msgspec
 from msgspec import Struct
 
 from tallymq.proto import broker_pb2
-from tallymq.proto.broker_logic.database_rivals import KEPT_MS, RETURN_MS, Database, Heartbeats, Rivals
+from tallymq.proto.broker_logic.database_relations import Database, Heartbeats, Relation, is_excluded, relation
+from tallymq.proto.broker_logic.database_rivals import KEPT_MS, RETURN_MS, Rivals
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.handler_conflicts import CONFLICTS_MAX, printable
 from tallymq.proto.broker_logic.validation import (
@@ -29,6 +31,10 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
+from tallymq.txn.consumption.group_options import options_of
+from tallymq.txn.model.answers import GroupInfo
+from tallymq.txn.model.commands import UpdateGroup
+from tallymq.txn.model.types import DatabaseExclusion, GroupOptions
 
 GROUPS_MAX = 100_000
 """Pairs of a group and a topic. Beyond that, the one with the oldest call is forgotten."""
@@ -37,6 +43,8 @@ DATABASE_NAME_BYTES_MAX = 1_024
 DIALECTS = ("postgresql", "mysql", "sqlite")
 UNSETTLED_WAIT_MS = 2_000
 """The longest call of a consumer that waits, or that has not confirmed its database in this round."""
+
+_ID = re.compile("[0-9a-f]{32}([0-9a-f]{16})?")
 
 
 class Claim(Struct, frozen=True):
@@ -73,18 +81,13 @@ class _Token(Struct, frozen=True):
     problem_crc: int = 0
     rank_ms: int | None = None
     senior: Database | None = None
-    """The database that the consumer waits for, once the two were seen to run side by side."""
-    senior_rank_ms: int = 0
-
-
-UNDECIDED = Verdict(msgspec.msgpack.encode(_Token()))
-"""Lets a consumer begin while the leader cannot be asked."""
+    """The database in whose favor the consumer's database is excluded."""
 
 
 @dataclass
 class _Group:
     name: str
-    """The group and the topic, for people."""
+    topic: str
     called_ms: int = 0
     epoch: int = field(default_factory=lambda: secrets.randbits(62) + 1)
     """Tells this record from that of an earlier leader."""
@@ -92,6 +95,27 @@ class _Group:
     outcome: object = None
     """What the last `judge` has found."""
     calls: set[OpenClaim] = field(default_factory=set)
+    stored: tuple[DatabaseExclusion, ...] = ()
+    """The exclusions in the group's options, as last read."""
+    proposed: tuple[DatabaseExclusion, ...] | None = None
+    """The exclusions of the last `update`, until they are read back."""
+
+    def read(self, info: GroupInfo | None, now_ms: int) -> None:
+        """Take over the stored exclusions if somebody else has changed them, as an earlier leader or a deletion has."""
+        stored = _exclusions_in(info, self.topic)
+        if stored == self.proposed:
+            self.proposed = None
+        elif stored != self.stored:
+            self.rivals.replace_exclusions(stored, now_ms)
+        self.stored = stored
+
+    def update(self) -> UpdateGroup | None:
+        """Return the command that stores the exclusions, unless they are stored."""
+        if self.rivals.exclusions == self.stored:
+            return None
+        self.proposed = self.rivals.exclusions
+        options = GroupOptions(self.topic, database_exclusions=self.proposed)
+        return UpdateGroup(self.name, options, ("database_exclusions",))
 
     def judge(self, now_ms: int) -> None:
         """Decide who waits, and wake the open calls if that is news."""
@@ -102,7 +126,7 @@ class _Group:
 
     def problems(self, now_ms: int) -> set[str]:
         """Return what is wrong for the consumers on any database."""
-        return {self.rivals.problem(each, self.name, now_ms) for each in self.rivals.live(now_ms)} - {""}
+        return {self.rivals.problem(each, self.name, self.topic, now_ms) for each in self.rivals.live(now_ms)} - {""}
 
     def wake(self) -> None:
         """Have the open calls answered."""
@@ -128,18 +152,23 @@ class OpenClaim:
         stay = self._stay
         told = self._told
         stay.calls += 1
-        rivals.note_heartbeats(stay, claim.servers or stay.heartbeats)
+        stay.heartbeats = claim.servers or stay.heartbeats
         if told.rank_ms is not None:
             stay.rank_ms = min(stay.rank_ms, told.rank_ms)
         if (told.epoch, told.round) == (self._group.epoch, rivals.round):
             stay.has_answered = True
             stay.is_confirmed |= claim.is_fresh
-        if told.senior is not None and (senior := _shortened(told.senior)) != stay.database:
-            if told.epoch != self._group.epoch:
-                # The copy must go on waiting although production's calls have not reached this leader yet.
-                rivals.recall(senior, told.senior_rank_ms, now_ms)
-            if senior in rivals.stays:
-                stay.ran_beside.add(rivals.stays[senior])
+        if told.senior is not None and self._has_only_token_as_evidence(told.senior):
+            rivals.exclude(stay.database, _shortened(told.senior), now_ms)
+
+    def _has_only_token_as_evidence(self, senior: Database) -> bool:
+        """Return whether the consumer's database, which was excluded at its last call, would now be taken for new."""
+        stay = self._stay
+        is_own = any(each.own_id == stay.database.id for each in self._group.rivals.exclusions)
+        if is_own or stay.is_excluded or stay.rank_ms < math.inf or relation(senior, stay.database) is Relation.SAME:
+            return False
+        # The last leader may have stored nothing, as during an upgrade. And only heartbeats show a server's restart.
+        return self._told.epoch != self._group.epoch or not stay.heartbeats
 
     def patience_ms(self, now_ms: int) -> float:
         """Return how long the call may wait for `wake`. It is 0 if there is news already."""
@@ -168,27 +197,29 @@ class OpenClaim:
 
     def _token(self, now_ms: int) -> _Token:
         stay = self._stay
-        senior = stay.waits_for if stay.waits_for in stay.ran_beside else None
         return _Token(
             self._group.epoch,
             self._group.rivals.round,
             zlib.crc32(self._problem(now_ms).encode()),
             rank_ms=None if stay.rank_ms == math.inf else int(stay.rank_ms),
-            senior=None if senior is None else senior.database,
-            senior_rank_ms=0 if senior is None else int(senior.rank_ms),
+            senior=stay.waits_for if stay.is_excluded else None,
         )
 
     def _problem(self, now_ms: int) -> str:
-        return self._group.rivals.problem(self._stay, self._group.name, now_ms)
+        return self._group.rivals.problem(self._stay, self._group.name, self._group.topic, now_ms)
 
     def _must_confirm(self, now_ms: int) -> bool:
         return not self._stay.is_confirmed and len(self._group.rivals.live(now_ms)) > 1
 
 
 class GroupClaims:
-    """The databases of all groups. Callers pass a time that is comparable between leaders."""
+    """The databases of all groups. Callers pass a time that is comparable between leaders.
 
-    def __init__(self) -> None:
+    `find_group` reads a stored group. After `open` and `move`, the caller commits what `update` returns.
+    """
+
+    def __init__(self, find_group: Callable[[str], GroupInfo | None]) -> None:
+        self._find_group = find_group
         self._groups = OrderedDict[tuple[str, str], _Group]()
         """By group and topic, in the order of their last calls."""
 
@@ -198,11 +229,55 @@ class GroupClaims:
         check_name(topic, "topic")
         _check(claim)
         told = _decode(claim.token)
-        found = self._groups.pop((group, topic), None) or _Group(f"{topic} in group {group}")
+        return OpenClaim(self._use(group, topic, now_ms), claim, told, now_ms, wake)
+
+    def move(self, group: str, database_id: str, now_ms: int) -> dict[str, bool]:
+        """Give a group to a database. Return the topics that know the database, and whether it had waited there.
+
+        Raises Refused.
+        """
+        check_name(group, "group")
+        if not _ID.fullmatch(database_id):
+            raise Refused(Error.MALFORMED_REQUEST, "database must be an id of 32 or 48 lower-case hex digits")
+        info = self._find_group(group)
+        topics = {each.topic for each in (info.options if info else ()) if each.database_exclusions}
+        topics.update(topic for name, topic in self._groups if name == group)
+        if info is None and not topics:
+            raise Refused(Error.UNKNOWN_GROUP, group)
+        has_waited: dict[str, bool] = {}
+        for topic in sorted(topics):
+            found = self._use(group, topic, now_ms)
+            if found.rivals.knows(database_id):
+                has_waited[topic] = found.rivals.move_to(database_id, now_ms)
+                found.judge(now_ms)
+        if not has_waited:
+            raise Refused(
+                Error.OUT_OF_RANGE,
+                f"{group}, database {database_id}",
+                message="No consumer of the group has named this database, so the group was not moved.",
+                hint="Start the consumers on the new database. If they wait, their log names its id.",
+            )
+        return has_waited
+
+    def has_changed(self, group: str, topic: str) -> bool:
+        """Return whether a group's exclusions differ from those that were last read."""
+        found = self._groups.get((group, topic))
+        return found is not None and found.rivals.exclusions != found.stored
+
+    def update(self, group: str, topic: str, now_ms: int) -> UpdateGroup | None:
+        """Return the command that stores a group's exclusions, unless they are stored or the group does not exist."""
+        if (found := self._groups.get((group, topic))) is None or (info := self._find_group(group)) is None:
+            return None
+        found.read(info, now_ms)
+        return found.update()
+
+    def _use(self, group: str, topic: str, now_ms: int) -> _Group:
+        found = self._groups.pop((group, topic), None) or _Group(group, topic)
         found.called_ms = now_ms
         self._forget_idle(now_ms)
         self._groups[group, topic] = found
-        return OpenClaim(found, claim, told, now_ms, wake)
+        found.read(self._find_group(group), now_ms)
+        return found
 
     def _forget_idle(self, now_ms: int) -> None:
         while self._groups:
@@ -223,16 +298,30 @@ class GroupClaims:
         conflicts = [
             DatabaseConflict(group, topic, max(problems))
             for (group, topic), found in self._groups.items()
-            if len(found.rivals.stays) > 1 and (problems := found.problems(now_ms))
+            if (len(found.rivals.stays) > 1 or found.rivals.exclusions) and (problems := found.problems(now_ms))
         ]
         return sorted(conflicts, key=lambda each: (each.group, each.topic))[:CONFLICTS_MAX]
 
 
+def verdict_without_leader(info: GroupInfo | None, topic: str, claim: Claim, now_ms: int) -> Verdict:
+    """Answer a first call from a replica's copy of the group, while the leader cannot be asked. Raises Refused.
+
+    A consumer begins, unless its database is excluded.
+    """
+    exclusions = _exclusions_in(info, topic)
+    if info is None or not any(is_excluded(claim.database, claim.servers, each) for each in exclusions):
+        return Verdict(msgspec.msgpack.encode(_Token()))
+    call = GroupClaims(lambda _: info).open(info.name, topic, claim, now_ms, lambda: None)
+    return call.answer(now_ms, has_timed_out=False)
+
+
 def claim_of(request: broker_pb2.ClaimGroupRequest) -> Claim:
-    """Decode a call."""
+    """Decode a call. Raises Refused."""
     given = request.database
+    check_database(given.id, given.instance)
     servers = tuple(Heartbeats(each.row, each.first_time_ms, each.last_time_ms) for each in given.servers)
-    return Claim(Database(given.dialect, given.name, given.id), servers, request.is_fresh, request.token)
+    database = Database(given.dialect, given.name, given.id + given.instance)
+    return Claim(database, servers, request.is_fresh, request.token)
 
 
 def verdict_message(verdict: Verdict) -> broker_pb2.ClaimGroupReply:
@@ -240,11 +329,15 @@ def verdict_message(verdict: Verdict) -> broker_pb2.ClaimGroupReply:
     return broker_pb2.ClaimGroupReply(**msgspec.structs.asdict(verdict))
 
 
+def _exclusions_in(info: GroupInfo | None, topic: str) -> tuple[DatabaseExclusion, ...]:
+    return () if info is None else options_of(info, topic).database_exclusions
+
+
 def _check(claim: Claim) -> None:
     if claim.database.dialect not in DIALECTS:
         raise Refused(Error.OUT_OF_RANGE, f"database.dialect must be one of {', '.join(DIALECTS)}")
     check_text(claim.database.name, 0, DATABASE_NAME_BYTES_MAX, "database.name")
-    check_database(claim.database.id)
+    check_database(claim.database.id[:32], claim.database.id[32:])
     check_range(len(claim.servers), 0, SERVERS_MAX, "the number of database.servers")
     for server in claim.servers:
         check_text(server.row, 0, NAME_BYTES_MAX, "database.servers.row")

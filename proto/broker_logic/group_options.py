@@ -61,7 +61,10 @@ def check_update(update: UpdateGroup) -> None:
 
 def options_fields(options: tuple[GroupOptions, ...]) -> dict[str, Any]:
     """Return the fields of a `Group` message that hold its options."""
-    visible = [replace(each, holds_messages=False, left_ms=0, inherited_filter_ms=0) for each in options]
+    visible = [
+        replace(each, holds_messages=False, left_ms=0, inherited_filter_ms=0, database_exclusions=())
+        for each in options
+    ]
     shown = {each.topic: each for each in visible if each != GroupOptions(each.topic)}
     of_group = shown.pop("", None)
     return {

@@ -146,7 +146,9 @@ def bits_to_bytes(bits: int) -> bytes:
     return bits.to_bytes((bits.bit_length() + 7) // 8, "little")
 
 
-def check_database(database: str) -> None:
-    """Raise Refused unless this is the id of a database."""
+def check_database(database: str, instance: str) -> None:
+    """Raise Refused unless these are the id of a database, and the hash of its instance, which may be empty."""
     if not re.fullmatch("(?!0{16})[0-9a-f]{32}", database):
         raise Refused(Error.MALFORMED_REQUEST, "database must be two XXH64 hashes, as 32 lower-case hex digits")
+    if instance and not re.fullmatch("(?!0{16})[0-9a-f]{16}", instance):
+        raise Refused(Error.MALFORMED_REQUEST, "the instance must be an XXH64 hash, as 16 lower-case hex digits")

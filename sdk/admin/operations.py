@@ -21,6 +21,7 @@ from tallymq.admin.inboxes import InboxOperations
 from tallymq.admin.membership import MembershipOperations
 from tallymq.admin.messages import MessageOperations
 from tallymq.admin.mirrors import MirrorOperations
+from tallymq.admin.moves import MoveOperations
 from tallymq.admin.mqtt import MqttOperations
 from tallymq.admin.purges import PurgeOperations
 from tallymq.admin.starts import StartOperations
@@ -44,6 +45,7 @@ class Operations(
     BrowsingOperations,
     ClusterOperations,
     DepartureOperations,
+    MoveOperations,
     InboxOperations,
     MembershipOperations,
     MirrorOperations,

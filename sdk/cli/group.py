@@ -16,6 +16,7 @@ from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delet
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone, required
 from tallymq.cli.group_leave import leave
+from tallymq.cli.group_move import move
 from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flags, options_item
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
 from tallymq.cli.group_start import start
@@ -84,6 +85,7 @@ group = Group("group", help="Consumer groups: their settings, positions and dead
 group.add_command(reset)
 group.add_command(start)
 group.add_command(leave)
+group.add_command(move)
 group.add_command(unfinished)
 group.add_command(retry)
 

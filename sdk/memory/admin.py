@@ -15,6 +15,7 @@ from google.protobuf.message_factory import GetMessageClass
 from tallymq.exceptions import ConfigurationError
 from tallymq.memory import filters
 from tallymq.memory.checks import Checks
+from tallymq.memory.claims import store_exclusions
 from tallymq.memory.consumers import Consumers
 from tallymq.memory.state import State
 from tallymq.memory.transactions import Transactions
@@ -34,6 +35,7 @@ from tallymq.proto.broker_logic import (
     unfinished,
 )
 from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.group_claims import GroupClaims
 from tallymq.proto.broker_logic.group_options import check_update, hold_command, update_of
 from tallymq.proto.broker_logic.groups import (
     GroupSettings,
@@ -92,8 +94,9 @@ ALL = 1 << 31
 class Admin:
     """Answers the calls of the Admin service."""
 
-    def __init__(self, state: State, consumers: Consumers, checks: Checks) -> None:
+    def __init__(self, state: State, consumers: Consumers, checks: Checks, claims: GroupClaims) -> None:
         self._state = state
+        self._claims = claims
         self._view = state.shard.view
         self._consumers = consumers
         self._checks = checks
@@ -386,6 +389,13 @@ class Admin:
             self._expiring[group.name] = False
             self._retire_tokens()
         return departures.departure_message(departure)
+
+    def move_group(self, request: pb.MoveGroupRequest) -> pb.MoveGroupReply:
+        """Give a group to the database on which its consumers wait."""
+        has_waited = self._claims.move(request.group, request.database, self._state.now_ms)
+        for topic in has_waited:
+            store_exclusions(self._state, self._claims, request.group, topic)
+        return pb.MoveGroupReply(topics=[topic for topic in has_waited if has_waited[topic]])
 
     def _group(self, name: str) -> GroupInfo:
         check_name(name, "name")

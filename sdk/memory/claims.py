@@ -13,6 +13,12 @@ from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.group_claims import GroupClaims, OpenClaim, claim_of, verdict_message
 
 
+def store_exclusions(state: State, claims: GroupClaims, group: str, topic: str) -> None:
+    """Store a group's changed exclusions. If the group has no room for them, only `claims` keeps them."""
+    if (update := claims.update(group, topic, state.now_ms)) is not None:
+        state.apply(update)
+
+
 class Claiming:
     """One call. Unless its group has several databases, it waits for news: the connection cannot fail unnoticed."""
 
@@ -39,6 +45,7 @@ class Claiming:
         except Refused as refused:
             self._state.fail_stream(self, error_of_refusal(to_message(refused)))
             return
+        store_exclusions(self._state, self._claims, request.consumer_group, request.topic)
         wait_ms = self._call.patience_ms(now_ms) if request.wait_ms else 0
         self._has_news = not wait_ms
         self.due_ms = 0 if wait_ms == math.inf else now_ms + int(wait_ms)

@@ -71,8 +71,8 @@ class Core:
         self.state = state
         self.consumers = Consumers(self.state)
         self.checks = Checks(self.state)
-        self.claims = GroupClaims()
-        self.admin = Admin(self.state, self.consumers, self.checks)
+        self.claims = GroupClaims(lambda name: lookup.group(state.shard.view, name))
+        self.admin = Admin(self.state, self.consumers, self.checks, self.claims)
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:

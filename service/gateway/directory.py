@@ -161,6 +161,9 @@ class GatewayDirectory:
         """Return a cached topic."""
         return self._topics.get(name)
 
+    def group(self, name: str) -> None:
+        """Return nothing: a gateway keeps no groups."""
+
     def clock_ms(self) -> int:
         """Return the shards' time: that of the last route, plus the time since."""
         return int(time.monotonic() * 1_000 + self._clock_offset_ms)

@@ -71,6 +71,7 @@ class Administration:
         )
         self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority, setups.shared_names))
         add(self.groups.filter_claims)
+        add(consumers.databases)
         add(
             TopicAdmin(
                 cluster,

@@ -15,7 +15,7 @@ from msgspec import msgpack
 
 from tallymq.proto import admin_pb2, broker_pb2, frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.batches import check_frame, describe_batch, hashes_of_keys
-from tallymq.proto.broker_logic.database_rivals import Database
+from tallymq.proto.broker_logic.database_relations import Database
 from tallymq.proto.broker_logic.decoding import batches_of
 from tallymq.proto.broker_logic.group_claims import Claim, GroupClaims, _Token
 from tallymq.proto.broker_logic.layout import _priorities_of
@@ -97,7 +97,7 @@ def token_seeds() -> list[bytes]:
 
 def read_claim_token(data: bytes) -> None:
     """Answer a ClaimGroup call with this token. The reply's token must be accepted in turn."""
-    claims = GroupClaims()
+    claims = GroupClaims(lambda _: None)
 
     def call(token: bytes) -> bytes:
         claim = Claim(Database("postgresql", "copy", "1" * 32), token=token)

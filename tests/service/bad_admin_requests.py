@@ -64,6 +64,7 @@ def groups() -> Iterator[tuple[str, str, Make]]:
         yield "PutGroup", name, lambda _, text=text: A.PutGroupRequest(name=text)
         yield "GetGroup", name, lambda _, text=text: A.GetGroupRequest(name=text)
         yield "DeleteGroup", name, lambda _, text=text: A.DeleteGroupRequest(name=text)
+        yield "MoveGroup", name, lambda _, text=text: A.MoveGroupRequest(group=text, database="1" * 32)
         yield "LeaveTopic", name, lambda _, text=text: A.LeaveTopicRequest(group=text, topic="transfers")
         yield "LeaveTopic", name, lambda _, text=text: A.LeaveTopicRequest(group="bank-b", topic=text)
         yield "ListDeadLetters", name, lambda _, text=text: A.ListDeadLettersRequest(group=text, topic="transfers")

@@ -99,8 +99,8 @@ def _is_only_departure(options: GroupOptions) -> bool:
 
 
 def has_settings(options: GroupOptions) -> bool:
-    """Return whether options hold more than the times of a departure and of a filter's removal."""
-    return replace(options, left_ms=0, inherited_filter_ms=0) != GroupOptions(options.topic)
+    """Return whether options hold more than the broker's own records, such as the time of a departure."""
+    return replace(options, left_ms=0, inherited_filter_ms=0, database_exclusions=()) != GroupOptions(options.topic)
 
 
 def _exists(draft: Draft, topic: str) -> bool:

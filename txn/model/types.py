@@ -41,6 +41,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   A reapplied message stays a repair when it is redriven, and a redriven message stores where it first stood.
 - 21: finished messages can be appended again in a new replay epoch, and overtaken ones are left out.
   A queue counts its redriven copies.
+  A group stores the databases whose consumers must wait.
 """
 MACHINE_VERSION_MIN = 20
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -66,6 +67,7 @@ CREATION_TIMES_VERSION = 20
 UNREAD_VERSION = 20
 REDELIVERY_CHECKS_VERSION = 21
 REDRIVE_COUNTS_VERSION = 21
+DATABASE_EXCLUSIONS_VERSION = 21
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -142,6 +144,18 @@ class FilterSetter(IntEnum):
     CONSUMER = 2
 
 
+class DatabaseExclusion(Struct, frozen=True):
+    """A database that ran beside the group's own, and whose consumers wait until an operator moves the group to it.
+
+    The names and ids are those that consumers state in `ClaimGroup`.
+    """
+
+    name: str
+    id: str
+    own_name: str
+    own_id: str
+
+
 class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
     """A group's options on one topic or, if `topic` is empty, on all topics. Every default means "off".
 
@@ -170,6 +184,8 @@ class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
     """A `FilterSetter`."""
     inherited_filter_ms: int = 0
     """When the filter that consumers inherit was last set or removed. Between mirrored sites, the later change wins."""
+    database_exclusions: tuple[DatabaseExclusion, ...] = ()
+    """For one topic only, oldest first. The metadata leader sets them, and clients do not see them."""
 
 
 class Reset(Struct, frozen=True):

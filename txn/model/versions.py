@@ -180,6 +180,7 @@ TABLE = (
     Since(20, Reset, "until"),
     Since(20, QueueTarget, "until_offset"),
     Since(20, c.ResetQueue, "until_offset"),
+    Since(21, GroupOptions, "database_exclusions"),
 )
 
 

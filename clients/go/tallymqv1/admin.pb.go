@@ -4265,6 +4265,109 @@ func (x *LeaveTopicReply) GetWasMember() bool {
 	return false
 }
 
+// Gives a group to a database whose consumers wait because the group runs on another database, on each topic where they
+// wait. From then on the consumers on the former database wait. A repeat changes nothing. Rejected (OUT_OF_RANGE) if no
+// consumer of the group has named the database.
+type MoveGroupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the group. [name, 1 to 255 bytes]
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// The id of the database, as in the waiting consumers' log and in `DatabaseConflict`. [hex digits, 32 or 48 bytes]
+	Database      string `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MoveGroupRequest) Reset() {
+	*x = MoveGroupRequest{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MoveGroupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MoveGroupRequest) ProtoMessage() {}
+
+func (x *MoveGroupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MoveGroupRequest.ProtoReflect.Descriptor instead.
+func (*MoveGroupRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *MoveGroupRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *MoveGroupRequest) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+// The group runs on the database.
+type MoveGroupReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The topics on which its consumers have waited until now. [0 to 100,000 elements; name, 1 to 255 bytes]
+	Topics        []string `protobuf:"bytes,1,rep,name=topics,proto3" json:"topics,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MoveGroupReply) Reset() {
+	*x = MoveGroupReply{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MoveGroupReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MoveGroupReply) ProtoMessage() {}
+
+func (x *MoveGroupReply) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MoveGroupReply.ProtoReflect.Descriptor instead.
+func (*MoveGroupReply) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *MoveGroupReply) GetTopics() []string {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
 // Starts a group on a topic where another group stands, and creates the group if it is new. It gets the messages that
 // the other has not finished, with their attempts and due times, and copies of the other's dead letters. The other
 // group is not changed, and its settings and filter are not copied. Rejected while either group reads the topic, or if
@@ -4285,7 +4388,7 @@ type StartGroupRequest struct {
 
 func (x *StartGroupRequest) Reset() {
 	*x = StartGroupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4297,7 +4400,7 @@ func (x *StartGroupRequest) String() string {
 func (*StartGroupRequest) ProtoMessage() {}
 
 func (x *StartGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4310,7 +4413,7 @@ func (x *StartGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartGroupRequest.ProtoReflect.Descriptor instead.
 func (*StartGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{40}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StartGroupRequest) GetGroup() string {
@@ -4356,7 +4459,7 @@ type StartGroupReply struct {
 
 func (x *StartGroupReply) Reset() {
 	*x = StartGroupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4368,7 +4471,7 @@ func (x *StartGroupReply) String() string {
 func (*StartGroupReply) ProtoMessage() {}
 
 func (x *StartGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4381,7 +4484,7 @@ func (x *StartGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartGroupReply.ProtoReflect.Descriptor instead.
 func (*StartGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{41}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StartGroupReply) GetUnread() uint64 {
@@ -4420,7 +4523,7 @@ type ListDeadLettersRequest struct {
 
 func (x *ListDeadLettersRequest) Reset() {
 	*x = ListDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4432,7 +4535,7 @@ func (x *ListDeadLettersRequest) String() string {
 func (*ListDeadLettersRequest) ProtoMessage() {}
 
 func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4445,7 +4548,7 @@ func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{42}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListDeadLettersRequest) GetGroup() string {
@@ -4482,7 +4585,7 @@ type ListDeadLettersReply struct {
 
 func (x *ListDeadLettersReply) Reset() {
 	*x = ListDeadLettersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4494,7 +4597,7 @@ func (x *ListDeadLettersReply) String() string {
 func (*ListDeadLettersReply) ProtoMessage() {}
 
 func (x *ListDeadLettersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4507,7 +4610,7 @@ func (x *ListDeadLettersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersReply.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{43}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListDeadLettersReply) GetDeadLetters() []*DeadLetter {
@@ -4543,7 +4646,7 @@ type DeleteDeadLettersRequest struct {
 
 func (x *DeleteDeadLettersRequest) Reset() {
 	*x = DeleteDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4555,7 +4658,7 @@ func (x *DeleteDeadLettersRequest) String() string {
 func (*DeleteDeadLettersRequest) ProtoMessage() {}
 
 func (x *DeleteDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4568,7 +4671,7 @@ func (x *DeleteDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*DeleteDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{44}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DeleteDeadLettersRequest) GetGroup() string {
@@ -4617,7 +4720,7 @@ type DeleteDeadLettersReply struct {
 
 func (x *DeleteDeadLettersReply) Reset() {
 	*x = DeleteDeadLettersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4629,7 +4732,7 @@ func (x *DeleteDeadLettersReply) String() string {
 func (*DeleteDeadLettersReply) ProtoMessage() {}
 
 func (x *DeleteDeadLettersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4642,7 +4745,7 @@ func (x *DeleteDeadLettersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteDeadLettersReply.ProtoReflect.Descriptor instead.
 func (*DeleteDeadLettersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{45}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DeleteDeadLettersReply) GetDeleted() uint64 {
@@ -4700,7 +4803,7 @@ type BrowseDeadLettersRequest struct {
 
 func (x *BrowseDeadLettersRequest) Reset() {
 	*x = BrowseDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4712,7 +4815,7 @@ func (x *BrowseDeadLettersRequest) String() string {
 func (*BrowseDeadLettersRequest) ProtoMessage() {}
 
 func (x *BrowseDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4725,7 +4828,7 @@ func (x *BrowseDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*BrowseDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{46}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *BrowseDeadLettersRequest) GetGroup() string {
@@ -4804,7 +4907,7 @@ type BrowseDeadLettersReply struct {
 
 func (x *BrowseDeadLettersReply) Reset() {
 	*x = BrowseDeadLettersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4816,7 +4919,7 @@ func (x *BrowseDeadLettersReply) String() string {
 func (*BrowseDeadLettersReply) ProtoMessage() {}
 
 func (x *BrowseDeadLettersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4829,7 +4932,7 @@ func (x *BrowseDeadLettersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseDeadLettersReply.ProtoReflect.Descriptor instead.
 func (*BrowseDeadLettersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{47}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *BrowseDeadLettersReply) GetDeadLetters() []*DeadLetter {
@@ -4879,7 +4982,7 @@ type RedriveDeadLettersRequest struct {
 
 func (x *RedriveDeadLettersRequest) Reset() {
 	*x = RedriveDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4891,7 +4994,7 @@ func (x *RedriveDeadLettersRequest) String() string {
 func (*RedriveDeadLettersRequest) ProtoMessage() {}
 
 func (x *RedriveDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4904,7 +5007,7 @@ func (x *RedriveDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*RedriveDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{48}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RedriveDeadLettersRequest) GetGroup() string {
@@ -5013,7 +5116,7 @@ type RedriveUnlessOvertakenRequest struct {
 
 func (x *RedriveUnlessOvertakenRequest) Reset() {
 	*x = RedriveUnlessOvertakenRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5025,7 +5128,7 @@ func (x *RedriveUnlessOvertakenRequest) String() string {
 func (*RedriveUnlessOvertakenRequest) ProtoMessage() {}
 
 func (x *RedriveUnlessOvertakenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5038,7 +5141,7 @@ func (x *RedriveUnlessOvertakenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveUnlessOvertakenRequest.ProtoReflect.Descriptor instead.
 func (*RedriveUnlessOvertakenRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{49}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RedriveUnlessOvertakenRequest) GetGroup() string {
@@ -5135,7 +5238,7 @@ type ScanGroupRequest struct {
 
 func (x *ScanGroupRequest) Reset() {
 	*x = ScanGroupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5147,7 +5250,7 @@ func (x *ScanGroupRequest) String() string {
 func (*ScanGroupRequest) ProtoMessage() {}
 
 func (x *ScanGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5160,7 +5263,7 @@ func (x *ScanGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanGroupRequest.ProtoReflect.Descriptor instead.
 func (*ScanGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{50}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ScanGroupRequest) GetGroup() string {
@@ -5251,7 +5354,7 @@ type ScanGroupReply struct {
 
 func (x *ScanGroupReply) Reset() {
 	*x = ScanGroupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5263,7 +5366,7 @@ func (x *ScanGroupReply) String() string {
 func (*ScanGroupReply) ProtoMessage() {}
 
 func (x *ScanGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5276,7 +5379,7 @@ func (x *ScanGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanGroupReply.ProtoReflect.Descriptor instead.
 func (*ScanGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{51}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ScanGroupReply) GetTopicId() uint64 {
@@ -5409,7 +5512,7 @@ type TraceTransactionsRequest struct {
 
 func (x *TraceTransactionsRequest) Reset() {
 	*x = TraceTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5421,7 +5524,7 @@ func (x *TraceTransactionsRequest) String() string {
 func (*TraceTransactionsRequest) ProtoMessage() {}
 
 func (x *TraceTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5434,7 +5537,7 @@ func (x *TraceTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*TraceTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{52}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *TraceTransactionsRequest) GetTopic() string {
@@ -5526,7 +5629,7 @@ type TraceQueueRequest struct {
 
 func (x *TraceQueueRequest) Reset() {
 	*x = TraceQueueRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5538,7 +5641,7 @@ func (x *TraceQueueRequest) String() string {
 func (*TraceQueueRequest) ProtoMessage() {}
 
 func (x *TraceQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5551,7 +5654,7 @@ func (x *TraceQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceQueueRequest.ProtoReflect.Descriptor instead.
 func (*TraceQueueRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{53}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *TraceQueueRequest) GetTopic() string {
@@ -5644,7 +5747,7 @@ type TopicQueue struct {
 
 func (x *TopicQueue) Reset() {
 	*x = TopicQueue{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5656,7 +5759,7 @@ func (x *TopicQueue) String() string {
 func (*TopicQueue) ProtoMessage() {}
 
 func (x *TopicQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5669,7 +5772,7 @@ func (x *TopicQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicQueue.ProtoReflect.Descriptor instead.
 func (*TopicQueue) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *TopicQueue) GetTopic() string {
@@ -5709,7 +5812,7 @@ type TraceReply struct {
 
 func (x *TraceReply) Reset() {
 	*x = TraceReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5721,7 +5824,7 @@ func (x *TraceReply) String() string {
 func (*TraceReply) ProtoMessage() {}
 
 func (x *TraceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5734,7 +5837,7 @@ func (x *TraceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceReply.ProtoReflect.Descriptor instead.
 func (*TraceReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *TraceReply) GetMessages() []*TracedMessage {
@@ -5821,7 +5924,7 @@ type TracedMessage struct {
 
 func (x *TracedMessage) Reset() {
 	*x = TracedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5833,7 +5936,7 @@ func (x *TracedMessage) String() string {
 func (*TracedMessage) ProtoMessage() {}
 
 func (x *TracedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5846,7 +5949,7 @@ func (x *TracedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedMessage.ProtoReflect.Descriptor instead.
 func (*TracedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *TracedMessage) GetMessageId() []byte {
@@ -5969,7 +6072,7 @@ type TracedDelivery struct {
 
 func (x *TracedDelivery) Reset() {
 	*x = TracedDelivery{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5981,7 +6084,7 @@ func (x *TracedDelivery) String() string {
 func (*TracedDelivery) ProtoMessage() {}
 
 func (x *TracedDelivery) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5994,7 +6097,7 @@ func (x *TracedDelivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedDelivery.ProtoReflect.Descriptor instead.
 func (*TracedDelivery) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *TracedDelivery) GetGroup() string {
@@ -6094,7 +6197,7 @@ type ScannedMessage struct {
 
 func (x *ScannedMessage) Reset() {
 	*x = ScannedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6106,7 +6209,7 @@ func (x *ScannedMessage) String() string {
 func (*ScannedMessage) ProtoMessage() {}
 
 func (x *ScannedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6119,7 +6222,7 @@ func (x *ScannedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScannedMessage.ProtoReflect.Descriptor instead.
 func (*ScannedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ScannedMessage) GetOffset() uint64 {
@@ -6208,7 +6311,7 @@ type RedeliverMessagesRequest struct {
 
 func (x *RedeliverMessagesRequest) Reset() {
 	*x = RedeliverMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6220,7 +6323,7 @@ func (x *RedeliverMessagesRequest) String() string {
 func (*RedeliverMessagesRequest) ProtoMessage() {}
 
 func (x *RedeliverMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6233,7 +6336,7 @@ func (x *RedeliverMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeliverMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RedeliverMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RedeliverMessagesRequest) GetGroup() string {
@@ -6289,7 +6392,7 @@ type RedeliverMessagesReply struct {
 
 func (x *RedeliverMessagesReply) Reset() {
 	*x = RedeliverMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6301,7 +6404,7 @@ func (x *RedeliverMessagesReply) String() string {
 func (*RedeliverMessagesReply) ProtoMessage() {}
 
 func (x *RedeliverMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6314,7 +6417,7 @@ func (x *RedeliverMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeliverMessagesReply.ProtoReflect.Descriptor instead.
 func (*RedeliverMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RedeliverMessagesReply) GetCount() uint32 {
@@ -6353,7 +6456,7 @@ type DiscardDeadLettersRequest struct {
 
 func (x *DiscardDeadLettersRequest) Reset() {
 	*x = DiscardDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6365,7 +6468,7 @@ func (x *DiscardDeadLettersRequest) String() string {
 func (*DiscardDeadLettersRequest) ProtoMessage() {}
 
 func (x *DiscardDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6378,7 +6481,7 @@ func (x *DiscardDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*DiscardDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DiscardDeadLettersRequest) GetGroup() string {
@@ -6481,7 +6584,7 @@ type HandledDeadLetters struct {
 
 func (x *HandledDeadLetters) Reset() {
 	*x = HandledDeadLetters{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6493,7 +6596,7 @@ func (x *HandledDeadLetters) String() string {
 func (*HandledDeadLetters) ProtoMessage() {}
 
 func (x *HandledDeadLetters) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6506,7 +6609,7 @@ func (x *HandledDeadLetters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandledDeadLetters.ProtoReflect.Descriptor instead.
 func (*HandledDeadLetters) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *HandledDeadLetters) GetCount() uint32 {
@@ -6606,7 +6709,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6618,7 +6721,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6631,7 +6734,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -6719,7 +6822,7 @@ type BrowseRequest struct {
 
 func (x *BrowseRequest) Reset() {
 	*x = BrowseRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6731,7 +6834,7 @@ func (x *BrowseRequest) String() string {
 func (*BrowseRequest) ProtoMessage() {}
 
 func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6744,7 +6847,7 @@ func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseRequest.ProtoReflect.Descriptor instead.
 func (*BrowseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *BrowseRequest) GetTopic() string {
@@ -6802,7 +6905,7 @@ type BrowseReply struct {
 
 func (x *BrowseReply) Reset() {
 	*x = BrowseReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6814,7 +6917,7 @@ func (x *BrowseReply) String() string {
 func (*BrowseReply) ProtoMessage() {}
 
 func (x *BrowseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6827,7 +6930,7 @@ func (x *BrowseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseReply.ProtoReflect.Descriptor instead.
 func (*BrowseReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *BrowseReply) GetDeliveries() []*Delivery {
@@ -6865,7 +6968,7 @@ type FindMessagesRequest struct {
 
 func (x *FindMessagesRequest) Reset() {
 	*x = FindMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6877,7 +6980,7 @@ func (x *FindMessagesRequest) String() string {
 func (*FindMessagesRequest) ProtoMessage() {}
 
 func (x *FindMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6890,7 +6993,7 @@ func (x *FindMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMessagesRequest.ProtoReflect.Descriptor instead.
 func (*FindMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *FindMessagesRequest) GetTopic() string {
@@ -6950,7 +7053,7 @@ type FindMessagesReply struct {
 
 func (x *FindMessagesReply) Reset() {
 	*x = FindMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6962,7 +7065,7 @@ func (x *FindMessagesReply) String() string {
 func (*FindMessagesReply) ProtoMessage() {}
 
 func (x *FindMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6975,7 +7078,7 @@ func (x *FindMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMessagesReply.ProtoReflect.Descriptor instead.
 func (*FindMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *FindMessagesReply) GetDeliveries() []*Delivery {
@@ -7010,7 +7113,7 @@ type GetMessageRequest struct {
 
 func (x *GetMessageRequest) Reset() {
 	*x = GetMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7022,7 +7125,7 @@ func (x *GetMessageRequest) String() string {
 func (*GetMessageRequest) ProtoMessage() {}
 
 func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7035,7 +7138,7 @@ func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageRequest.ProtoReflect.Descriptor instead.
 func (*GetMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetMessageRequest) GetMessageId() []byte {
@@ -7062,7 +7165,7 @@ type GetMessageReply struct {
 
 func (x *GetMessageReply) Reset() {
 	*x = GetMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7074,7 +7177,7 @@ func (x *GetMessageReply) String() string {
 func (*GetMessageReply) ProtoMessage() {}
 
 func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7087,7 +7190,7 @@ func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageReply.ProtoReflect.Descriptor instead.
 func (*GetMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetMessageReply) GetTransaction() *Transaction {
@@ -7133,7 +7236,7 @@ type ListMqttSessionsRequest struct {
 
 func (x *ListMqttSessionsRequest) Reset() {
 	*x = ListMqttSessionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7145,7 +7248,7 @@ func (x *ListMqttSessionsRequest) String() string {
 func (*ListMqttSessionsRequest) ProtoMessage() {}
 
 func (x *ListMqttSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7158,7 +7261,7 @@ func (x *ListMqttSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMqttSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListMqttSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListMqttSessionsRequest) GetTenant() string {
@@ -7195,7 +7298,7 @@ type ListMqttSessionsReply struct {
 
 func (x *ListMqttSessionsReply) Reset() {
 	*x = ListMqttSessionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7207,7 +7310,7 @@ func (x *ListMqttSessionsReply) String() string {
 func (*ListMqttSessionsReply) ProtoMessage() {}
 
 func (x *ListMqttSessionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7220,7 +7323,7 @@ func (x *ListMqttSessionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMqttSessionsReply.ProtoReflect.Descriptor instead.
 func (*ListMqttSessionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListMqttSessionsReply) GetSessions() []*MqttSession {
@@ -7260,7 +7363,7 @@ type MqttSession struct {
 
 func (x *MqttSession) Reset() {
 	*x = MqttSession{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7272,7 +7375,7 @@ func (x *MqttSession) String() string {
 func (*MqttSession) ProtoMessage() {}
 
 func (x *MqttSession) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7285,7 +7388,7 @@ func (x *MqttSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MqttSession.ProtoReflect.Descriptor instead.
 func (*MqttSession) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *MqttSession) GetSessionId() []byte {
@@ -7350,7 +7453,7 @@ type DeleteMqttSessionRequest struct {
 
 func (x *DeleteMqttSessionRequest) Reset() {
 	*x = DeleteMqttSessionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7362,7 +7465,7 @@ func (x *DeleteMqttSessionRequest) String() string {
 func (*DeleteMqttSessionRequest) ProtoMessage() {}
 
 func (x *DeleteMqttSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7375,7 +7478,7 @@ func (x *DeleteMqttSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMqttSessionRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMqttSessionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DeleteMqttSessionRequest) GetSessionId() []byte {
@@ -7403,7 +7506,7 @@ type DeleteMqttSessionReply struct {
 
 func (x *DeleteMqttSessionReply) Reset() {
 	*x = DeleteMqttSessionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7415,7 +7518,7 @@ func (x *DeleteMqttSessionReply) String() string {
 func (*DeleteMqttSessionReply) ProtoMessage() {}
 
 func (x *DeleteMqttSessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7428,7 +7531,7 @@ func (x *DeleteMqttSessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMqttSessionReply.ProtoReflect.Descriptor instead.
 func (*DeleteMqttSessionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DeleteMqttSessionReply) GetDeleted() bool {
@@ -7455,7 +7558,7 @@ type ListRetainedMessagesRequest struct {
 
 func (x *ListRetainedMessagesRequest) Reset() {
 	*x = ListRetainedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7467,7 +7570,7 @@ func (x *ListRetainedMessagesRequest) String() string {
 func (*ListRetainedMessagesRequest) ProtoMessage() {}
 
 func (x *ListRetainedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7480,7 +7583,7 @@ func (x *ListRetainedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRetainedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListRetainedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListRetainedMessagesRequest) GetTopic() string {
@@ -7524,7 +7627,7 @@ type ListRetainedMessagesReply struct {
 
 func (x *ListRetainedMessagesReply) Reset() {
 	*x = ListRetainedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7536,7 +7639,7 @@ func (x *ListRetainedMessagesReply) String() string {
 func (*ListRetainedMessagesReply) ProtoMessage() {}
 
 func (x *ListRetainedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7549,7 +7652,7 @@ func (x *ListRetainedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRetainedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListRetainedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListRetainedMessagesReply) GetMessages() []*RetainedMessage {
@@ -7583,7 +7686,7 @@ type RetainedMessage struct {
 
 func (x *RetainedMessage) Reset() {
 	*x = RetainedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7595,7 +7698,7 @@ func (x *RetainedMessage) String() string {
 func (*RetainedMessage) ProtoMessage() {}
 
 func (x *RetainedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7608,7 +7711,7 @@ func (x *RetainedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetainedMessage.ProtoReflect.Descriptor instead.
 func (*RetainedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RetainedMessage) GetName() string {
@@ -7652,7 +7755,7 @@ type DeleteRetainedMessageRequest struct {
 
 func (x *DeleteRetainedMessageRequest) Reset() {
 	*x = DeleteRetainedMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7664,7 +7767,7 @@ func (x *DeleteRetainedMessageRequest) String() string {
 func (*DeleteRetainedMessageRequest) ProtoMessage() {}
 
 func (x *DeleteRetainedMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7677,7 +7780,7 @@ func (x *DeleteRetainedMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRetainedMessageRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRetainedMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DeleteRetainedMessageRequest) GetTopic() string {
@@ -7705,7 +7808,7 @@ type DeleteRetainedMessageReply struct {
 
 func (x *DeleteRetainedMessageReply) Reset() {
 	*x = DeleteRetainedMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7717,7 +7820,7 @@ func (x *DeleteRetainedMessageReply) String() string {
 func (*DeleteRetainedMessageReply) ProtoMessage() {}
 
 func (x *DeleteRetainedMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7730,7 +7833,7 @@ func (x *DeleteRetainedMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRetainedMessageReply.ProtoReflect.Descriptor instead.
 func (*DeleteRetainedMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DeleteRetainedMessageReply) GetDeleted() bool {
@@ -7758,7 +7861,7 @@ type ListUnfinishedMessagesRequest struct {
 
 func (x *ListUnfinishedMessagesRequest) Reset() {
 	*x = ListUnfinishedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7770,7 +7873,7 @@ func (x *ListUnfinishedMessagesRequest) String() string {
 func (*ListUnfinishedMessagesRequest) ProtoMessage() {}
 
 func (x *ListUnfinishedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7783,7 +7886,7 @@ func (x *ListUnfinishedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUnfinishedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListUnfinishedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListUnfinishedMessagesRequest) GetGroup() string {
@@ -7831,7 +7934,7 @@ type ListUnfinishedMessagesReply struct {
 
 func (x *ListUnfinishedMessagesReply) Reset() {
 	*x = ListUnfinishedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7843,7 +7946,7 @@ func (x *ListUnfinishedMessagesReply) String() string {
 func (*ListUnfinishedMessagesReply) ProtoMessage() {}
 
 func (x *ListUnfinishedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7856,7 +7959,7 @@ func (x *ListUnfinishedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUnfinishedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListUnfinishedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListUnfinishedMessagesReply) GetMessages() []*UnfinishedMessage {
@@ -7921,7 +8024,7 @@ type UnfinishedMessage struct {
 
 func (x *UnfinishedMessage) Reset() {
 	*x = UnfinishedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7933,7 +8036,7 @@ func (x *UnfinishedMessage) String() string {
 func (*UnfinishedMessage) ProtoMessage() {}
 
 func (x *UnfinishedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7946,7 +8049,7 @@ func (x *UnfinishedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnfinishedMessage.ProtoReflect.Descriptor instead.
 func (*UnfinishedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *UnfinishedMessage) GetMessageId() []byte {
@@ -8055,7 +8158,7 @@ type RetryMessagesRequest struct {
 
 func (x *RetryMessagesRequest) Reset() {
 	*x = RetryMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8067,7 +8170,7 @@ func (x *RetryMessagesRequest) String() string {
 func (*RetryMessagesRequest) ProtoMessage() {}
 
 func (x *RetryMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8080,7 +8183,7 @@ func (x *RetryMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RetryMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RetryMessagesRequest) GetGroup() string {
@@ -8138,7 +8241,7 @@ type RetryMessagesReply struct {
 
 func (x *RetryMessagesReply) Reset() {
 	*x = RetryMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8150,7 +8253,7 @@ func (x *RetryMessagesReply) String() string {
 func (*RetryMessagesReply) ProtoMessage() {}
 
 func (x *RetryMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8163,7 +8266,7 @@ func (x *RetryMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryMessagesReply.ProtoReflect.Descriptor instead.
 func (*RetryMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RetryMessagesReply) GetMessages() uint64 {
@@ -8195,7 +8298,7 @@ type ListDelayedMessagesRequest struct {
 
 func (x *ListDelayedMessagesRequest) Reset() {
 	*x = ListDelayedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8207,7 +8310,7 @@ func (x *ListDelayedMessagesRequest) String() string {
 func (*ListDelayedMessagesRequest) ProtoMessage() {}
 
 func (x *ListDelayedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8220,7 +8323,7 @@ func (x *ListDelayedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDelayedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListDelayedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListDelayedMessagesRequest) GetTopic() string {
@@ -8259,7 +8362,7 @@ type ListDelayedMessagesReply struct {
 
 func (x *ListDelayedMessagesReply) Reset() {
 	*x = ListDelayedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8271,7 +8374,7 @@ func (x *ListDelayedMessagesReply) String() string {
 func (*ListDelayedMessagesReply) ProtoMessage() {}
 
 func (x *ListDelayedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8284,7 +8387,7 @@ func (x *ListDelayedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDelayedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListDelayedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListDelayedMessagesReply) GetMessages() []*DelayedMessage {
@@ -8323,7 +8426,7 @@ type DelayedMessage struct {
 
 func (x *DelayedMessage) Reset() {
 	*x = DelayedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8335,7 +8438,7 @@ func (x *DelayedMessage) String() string {
 func (*DelayedMessage) ProtoMessage() {}
 
 func (x *DelayedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8348,7 +8451,7 @@ func (x *DelayedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelayedMessage.ProtoReflect.Descriptor instead.
 func (*DelayedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *DelayedMessage) GetMessageId() []byte {
@@ -8397,7 +8500,7 @@ type ListConnectionsRequest struct {
 
 func (x *ListConnectionsRequest) Reset() {
 	*x = ListConnectionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8409,7 +8512,7 @@ func (x *ListConnectionsRequest) String() string {
 func (*ListConnectionsRequest) ProtoMessage() {}
 
 func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8422,7 +8525,7 @@ func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*ListConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ListConnectionsRequest) GetServer() string {
@@ -8496,7 +8599,7 @@ type ListConnectionsReply struct {
 
 func (x *ListConnectionsReply) Reset() {
 	*x = ListConnectionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8508,7 +8611,7 @@ func (x *ListConnectionsReply) String() string {
 func (*ListConnectionsReply) ProtoMessage() {}
 
 func (x *ListConnectionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8521,7 +8624,7 @@ func (x *ListConnectionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsReply.ProtoReflect.Descriptor instead.
 func (*ListConnectionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListConnectionsReply) GetConnections() []*Connection {
@@ -8568,7 +8671,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8580,7 +8683,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8593,7 +8696,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Connection) GetServer() string {
@@ -8666,7 +8769,7 @@ type CloseConnectionsRequest struct {
 
 func (x *CloseConnectionsRequest) Reset() {
 	*x = CloseConnectionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8678,7 +8781,7 @@ func (x *CloseConnectionsRequest) String() string {
 func (*CloseConnectionsRequest) ProtoMessage() {}
 
 func (x *CloseConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8691,7 +8794,7 @@ func (x *CloseConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*CloseConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CloseConnectionsRequest) GetServer() string {
@@ -8749,7 +8852,7 @@ type CloseConnectionsReply struct {
 
 func (x *CloseConnectionsReply) Reset() {
 	*x = CloseConnectionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8761,7 +8864,7 @@ func (x *CloseConnectionsReply) String() string {
 func (*CloseConnectionsReply) ProtoMessage() {}
 
 func (x *CloseConnectionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8774,7 +8877,7 @@ func (x *CloseConnectionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseConnectionsReply.ProtoReflect.Descriptor instead.
 func (*CloseConnectionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *CloseConnectionsReply) GetCount() uint32 {
@@ -8814,7 +8917,7 @@ type TopicSpace struct {
 
 func (x *TopicSpace) Reset() {
 	*x = TopicSpace{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8826,7 +8929,7 @@ func (x *TopicSpace) String() string {
 func (*TopicSpace) ProtoMessage() {}
 
 func (x *TopicSpace) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8839,7 +8942,7 @@ func (x *TopicSpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSpace.ProtoReflect.Descriptor instead.
 func (*TopicSpace) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *TopicSpace) GetTopic() string {
@@ -8903,7 +9006,7 @@ type EraseDeletedRequest struct {
 
 func (x *EraseDeletedRequest) Reset() {
 	*x = EraseDeletedRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8915,7 +9018,7 @@ func (x *EraseDeletedRequest) String() string {
 func (*EraseDeletedRequest) ProtoMessage() {}
 
 func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8928,7 +9031,7 @@ func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseDeletedRequest.ProtoReflect.Descriptor instead.
 func (*EraseDeletedRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *EraseDeletedRequest) GetErasureId() string {
@@ -8953,7 +9056,7 @@ type EraseDeletedReply struct {
 
 func (x *EraseDeletedReply) Reset() {
 	*x = EraseDeletedReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8965,7 +9068,7 @@ func (x *EraseDeletedReply) String() string {
 func (*EraseDeletedReply) ProtoMessage() {}
 
 func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8978,7 +9081,7 @@ func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseDeletedReply.ProtoReflect.Descriptor instead.
 func (*EraseDeletedReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *EraseDeletedReply) GetErasureId() string {
@@ -9024,7 +9127,7 @@ type NodeErasure struct {
 
 func (x *NodeErasure) Reset() {
 	*x = NodeErasure{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9036,7 +9139,7 @@ func (x *NodeErasure) String() string {
 func (*NodeErasure) ProtoMessage() {}
 
 func (x *NodeErasure) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9049,7 +9152,7 @@ func (x *NodeErasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeErasure.ProtoReflect.Descriptor instead.
 func (*NodeErasure) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *NodeErasure) GetNode() string {
@@ -9120,7 +9223,7 @@ type ListAuditRecordsRequest struct {
 
 func (x *ListAuditRecordsRequest) Reset() {
 	*x = ListAuditRecordsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9132,7 +9235,7 @@ func (x *ListAuditRecordsRequest) String() string {
 func (*ListAuditRecordsRequest) ProtoMessage() {}
 
 func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9145,7 +9248,7 @@ func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ListAuditRecordsRequest) GetSinceTimeMs() int64 {
@@ -9217,7 +9320,7 @@ type ListAuditRecordsReply struct {
 
 func (x *ListAuditRecordsReply) Reset() {
 	*x = ListAuditRecordsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9229,7 +9332,7 @@ func (x *ListAuditRecordsReply) String() string {
 func (*ListAuditRecordsReply) ProtoMessage() {}
 
 func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9242,7 +9345,7 @@ func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsReply.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListAuditRecordsReply) GetRecords() []*AuditRecord {
@@ -9294,7 +9397,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9306,7 +9409,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9319,7 +9422,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *AuditRecord) GetTimeMs() int64 {
@@ -9425,7 +9528,7 @@ type CancelMessageRequest struct {
 
 func (x *CancelMessageRequest) Reset() {
 	*x = CancelMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9437,7 +9540,7 @@ func (x *CancelMessageRequest) String() string {
 func (*CancelMessageRequest) ProtoMessage() {}
 
 func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9450,7 +9553,7 @@ func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageRequest.ProtoReflect.Descriptor instead.
 func (*CancelMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *CancelMessageRequest) GetMessageId() []byte {
@@ -9475,7 +9578,7 @@ type CancelMessageReply struct {
 
 func (x *CancelMessageReply) Reset() {
 	*x = CancelMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9487,7 +9590,7 @@ func (x *CancelMessageReply) String() string {
 func (*CancelMessageReply) ProtoMessage() {}
 
 func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9500,7 +9603,7 @@ func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageReply.ProtoReflect.Descriptor instead.
 func (*CancelMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *CancelMessageReply) GetTopic() string {
@@ -9556,7 +9659,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9568,7 +9671,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9581,7 +9684,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Transaction) GetTransactionId() []byte {
@@ -9686,7 +9789,7 @@ type TransactionEvent struct {
 
 func (x *TransactionEvent) Reset() {
 	*x = TransactionEvent{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9698,7 +9801,7 @@ func (x *TransactionEvent) String() string {
 func (*TransactionEvent) ProtoMessage() {}
 
 func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9711,7 +9814,7 @@ func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionEvent.ProtoReflect.Descriptor instead.
 func (*TransactionEvent) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *TransactionEvent) GetKind() TransactionEventKind {
@@ -9793,7 +9896,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9805,7 +9908,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9818,7 +9921,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ListTransactionsRequest) GetInDoubt() bool {
@@ -9889,7 +9992,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9901,7 +10004,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9914,7 +10017,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*Transaction {
@@ -9963,7 +10066,7 @@ type GetTransactionRequest struct {
 
 func (x *GetTransactionRequest) Reset() {
 	*x = GetTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9975,7 +10078,7 @@ func (x *GetTransactionRequest) String() string {
 func (*GetTransactionRequest) ProtoMessage() {}
 
 func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9988,7 +10091,7 @@ func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *GetTransactionRequest) GetTransactionId() []byte {
@@ -10011,7 +10114,7 @@ type GetTransactionReply struct {
 
 func (x *GetTransactionReply) Reset() {
 	*x = GetTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10023,7 +10126,7 @@ func (x *GetTransactionReply) String() string {
 func (*GetTransactionReply) ProtoMessage() {}
 
 func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10036,7 +10139,7 @@ func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionReply.ProtoReflect.Descriptor instead.
 func (*GetTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *GetTransactionReply) GetTransaction() *Transaction {
@@ -10064,7 +10167,7 @@ type CheckTransactionRequest struct {
 
 func (x *CheckTransactionRequest) Reset() {
 	*x = CheckTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10076,7 +10179,7 @@ func (x *CheckTransactionRequest) String() string {
 func (*CheckTransactionRequest) ProtoMessage() {}
 
 func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10089,7 +10192,7 @@ func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionRequest.ProtoReflect.Descriptor instead.
 func (*CheckTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CheckTransactionRequest) GetTransactionId() []byte {
@@ -10110,7 +10213,7 @@ type CheckTransactionReply struct {
 
 func (x *CheckTransactionReply) Reset() {
 	*x = CheckTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10122,7 +10225,7 @@ func (x *CheckTransactionReply) String() string {
 func (*CheckTransactionReply) ProtoMessage() {}
 
 func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10135,7 +10238,7 @@ func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionReply.ProtoReflect.Descriptor instead.
 func (*CheckTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *CheckTransactionReply) GetSessions() uint32 {
@@ -10162,7 +10265,7 @@ type DecideTransactionRequest struct {
 
 func (x *DecideTransactionRequest) Reset() {
 	*x = DecideTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10174,7 +10277,7 @@ func (x *DecideTransactionRequest) String() string {
 func (*DecideTransactionRequest) ProtoMessage() {}
 
 func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10187,7 +10290,7 @@ func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DecideTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DecideTransactionRequest) GetTransactionId() []byte {
@@ -10229,7 +10332,7 @@ type DecideTransactionReply struct {
 
 func (x *DecideTransactionReply) Reset() {
 	*x = DecideTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10241,7 +10344,7 @@ func (x *DecideTransactionReply) String() string {
 func (*DecideTransactionReply) ProtoMessage() {}
 
 func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10254,7 +10357,7 @@ func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionReply.ProtoReflect.Descriptor instead.
 func (*DecideTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DecideTransactionReply) GetTransaction() *Transaction {
@@ -10287,7 +10390,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10299,7 +10402,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10312,7 +10415,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Mirror) GetName() string {
@@ -10385,7 +10488,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10397,7 +10500,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10410,7 +10513,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *MirroredTopic) GetTopic() string {
@@ -10480,7 +10583,7 @@ type CreateMirrorRequest struct {
 
 func (x *CreateMirrorRequest) Reset() {
 	*x = CreateMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10492,7 +10595,7 @@ func (x *CreateMirrorRequest) String() string {
 func (*CreateMirrorRequest) ProtoMessage() {}
 
 func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10505,7 +10608,7 @@ func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMirrorRequest.ProtoReflect.Descriptor instead.
 func (*CreateMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *CreateMirrorRequest) GetName() string {
@@ -10575,7 +10678,7 @@ type GetMirrorRequest struct {
 
 func (x *GetMirrorRequest) Reset() {
 	*x = GetMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10587,7 +10690,7 @@ func (x *GetMirrorRequest) String() string {
 func (*GetMirrorRequest) ProtoMessage() {}
 
 func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10600,7 +10703,7 @@ func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *GetMirrorRequest) GetName() string {
@@ -10621,7 +10724,7 @@ type MirrorReply struct {
 
 func (x *MirrorReply) Reset() {
 	*x = MirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10633,7 +10736,7 @@ func (x *MirrorReply) String() string {
 func (*MirrorReply) ProtoMessage() {}
 
 func (x *MirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10646,7 +10749,7 @@ func (x *MirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReply.ProtoReflect.Descriptor instead.
 func (*MirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *MirrorReply) GetMirror() *Mirror {
@@ -10665,7 +10768,7 @@ type ListMirrorsRequest struct {
 
 func (x *ListMirrorsRequest) Reset() {
 	*x = ListMirrorsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10677,7 +10780,7 @@ func (x *ListMirrorsRequest) String() string {
 func (*ListMirrorsRequest) ProtoMessage() {}
 
 func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10690,7 +10793,7 @@ func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListMirrorsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
 }
 
 // The mirrors.
@@ -10704,7 +10807,7 @@ type ListMirrorsReply struct {
 
 func (x *ListMirrorsReply) Reset() {
 	*x = ListMirrorsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10716,7 +10819,7 @@ func (x *ListMirrorsReply) String() string {
 func (*ListMirrorsReply) ProtoMessage() {}
 
 func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10729,7 +10832,7 @@ func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsReply.ProtoReflect.Descriptor instead.
 func (*ListMirrorsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ListMirrorsReply) GetMirrors() []*Mirror {
@@ -10750,7 +10853,7 @@ type DeleteMirrorRequest struct {
 
 func (x *DeleteMirrorRequest) Reset() {
 	*x = DeleteMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10762,7 +10865,7 @@ func (x *DeleteMirrorRequest) String() string {
 func (*DeleteMirrorRequest) ProtoMessage() {}
 
 func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10775,7 +10878,7 @@ func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DeleteMirrorRequest) GetName() string {
@@ -10794,7 +10897,7 @@ type DeleteMirrorReply struct {
 
 func (x *DeleteMirrorReply) Reset() {
 	*x = DeleteMirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10806,7 +10909,7 @@ func (x *DeleteMirrorReply) String() string {
 func (*DeleteMirrorReply) ProtoMessage() {}
 
 func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10819,7 +10922,7 @@ func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorReply.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
 }
 
 // From another cluster: describes a topic, if the caller may mirror it.
@@ -10835,7 +10938,7 @@ type GetMirrorSourceRequest struct {
 
 func (x *GetMirrorSourceRequest) Reset() {
 	*x = GetMirrorSourceRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10847,7 +10950,7 @@ func (x *GetMirrorSourceRequest) String() string {
 func (*GetMirrorSourceRequest) ProtoMessage() {}
 
 func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10860,7 +10963,7 @@ func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorSourceRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorSourceRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *GetMirrorSourceRequest) GetTopic() string {
@@ -10900,7 +11003,7 @@ type MirrorSource struct {
 
 func (x *MirrorSource) Reset() {
 	*x = MirrorSource{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10912,7 +11015,7 @@ func (x *MirrorSource) String() string {
 func (*MirrorSource) ProtoMessage() {}
 
 func (x *MirrorSource) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10925,7 +11028,7 @@ func (x *MirrorSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSource.ProtoReflect.Descriptor instead.
 func (*MirrorSource) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *MirrorSource) GetSite() string {
@@ -10996,7 +11099,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11008,7 +11111,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11021,7 +11124,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *MirrorCheckpoint) GetQueue() uint32 {
@@ -11080,7 +11183,7 @@ type BrowseForMirrorRequest struct {
 
 func (x *BrowseForMirrorRequest) Reset() {
 	*x = BrowseForMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11092,7 +11195,7 @@ func (x *BrowseForMirrorRequest) String() string {
 func (*BrowseForMirrorRequest) ProtoMessage() {}
 
 func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11105,7 +11208,7 @@ func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseForMirrorRequest.ProtoReflect.Descriptor instead.
 func (*BrowseForMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *BrowseForMirrorRequest) GetTopic() string {
@@ -11167,7 +11270,7 @@ type MirrorOrigin struct {
 
 func (x *MirrorOrigin) Reset() {
 	*x = MirrorOrigin{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11179,7 +11282,7 @@ func (x *MirrorOrigin) String() string {
 func (*MirrorOrigin) ProtoMessage() {}
 
 func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11192,7 +11295,7 @@ func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorOrigin.ProtoReflect.Descriptor instead.
 func (*MirrorOrigin) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *MirrorOrigin) GetSite() string {
@@ -11242,7 +11345,7 @@ type MirrorCopy struct {
 
 func (x *MirrorCopy) Reset() {
 	*x = MirrorCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11254,7 +11357,7 @@ func (x *MirrorCopy) String() string {
 func (*MirrorCopy) ProtoMessage() {}
 
 func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11267,7 +11370,7 @@ func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCopy.ProtoReflect.Descriptor instead.
 func (*MirrorCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *MirrorCopy) GetOrigin() *MirrorOrigin {
@@ -11320,7 +11423,7 @@ type MirrorBatch struct {
 
 func (x *MirrorBatch) Reset() {
 	*x = MirrorBatch{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11332,7 +11435,7 @@ func (x *MirrorBatch) String() string {
 func (*MirrorBatch) ProtoMessage() {}
 
 func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11345,7 +11448,7 @@ func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBatch.ProtoReflect.Descriptor instead.
 func (*MirrorBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *MirrorBatch) GetCopy() *MirrorCopy {
@@ -11386,7 +11489,7 @@ type MirrorFinished struct {
 
 func (x *MirrorFinished) Reset() {
 	*x = MirrorFinished{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11398,7 +11501,7 @@ func (x *MirrorFinished) String() string {
 func (*MirrorFinished) ProtoMessage() {}
 
 func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11411,7 +11514,7 @@ func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorFinished.ProtoReflect.Descriptor instead.
 func (*MirrorFinished) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *MirrorFinished) GetGroup() string {
@@ -11470,7 +11573,7 @@ type MirrorPage struct {
 
 func (x *MirrorPage) Reset() {
 	*x = MirrorPage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11482,7 +11585,7 @@ func (x *MirrorPage) String() string {
 func (*MirrorPage) ProtoMessage() {}
 
 func (x *MirrorPage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11495,7 +11598,7 @@ func (x *MirrorPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPage.ProtoReflect.Descriptor instead.
 func (*MirrorPage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *MirrorPage) GetTopic() *MirrorSource {
@@ -11578,7 +11681,7 @@ type MirrorFilter struct {
 
 func (x *MirrorFilter) Reset() {
 	*x = MirrorFilter{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11590,7 +11693,7 @@ func (x *MirrorFilter) String() string {
 func (*MirrorFilter) ProtoMessage() {}
 
 func (x *MirrorFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11603,7 +11706,7 @@ func (x *MirrorFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorFilter.ProtoReflect.Descriptor instead.
 func (*MirrorFilter) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *MirrorFilter) GetGroup() string {
@@ -11673,7 +11776,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11685,7 +11788,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11698,7 +11801,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *Webhook) GetName() string {
@@ -11835,7 +11938,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11847,7 +11950,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11860,7 +11963,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -11956,7 +12059,7 @@ type UpdateWebhookRequest struct {
 
 func (x *UpdateWebhookRequest) Reset() {
 	*x = UpdateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11968,7 +12071,7 @@ func (x *UpdateWebhookRequest) String() string {
 func (*UpdateWebhookRequest) ProtoMessage() {}
 
 func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11981,7 +12084,7 @@ func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*UpdateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *UpdateWebhookRequest) GetName() string {
@@ -12046,7 +12149,7 @@ type GetWebhookRequest struct {
 
 func (x *GetWebhookRequest) Reset() {
 	*x = GetWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12058,7 +12161,7 @@ func (x *GetWebhookRequest) String() string {
 func (*GetWebhookRequest) ProtoMessage() {}
 
 func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12071,7 +12174,7 @@ func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWebhookRequest.ProtoReflect.Descriptor instead.
 func (*GetWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *GetWebhookRequest) GetName() string {
@@ -12099,7 +12202,7 @@ type WebhookReply struct {
 
 func (x *WebhookReply) Reset() {
 	*x = WebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12111,7 +12214,7 @@ func (x *WebhookReply) String() string {
 func (*WebhookReply) ProtoMessage() {}
 
 func (x *WebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12124,7 +12227,7 @@ func (x *WebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookReply.ProtoReflect.Descriptor instead.
 func (*WebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *WebhookReply) GetWebhook() *Webhook {
@@ -12147,7 +12250,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12159,7 +12262,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12172,7 +12275,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -12198,7 +12301,7 @@ type DeleteWebhookReply struct {
 
 func (x *DeleteWebhookReply) Reset() {
 	*x = DeleteWebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12210,7 +12313,7 @@ func (x *DeleteWebhookReply) String() string {
 func (*DeleteWebhookReply) ProtoMessage() {}
 
 func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12223,7 +12326,7 @@ func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookReply.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
 }
 
 // Lists the webhooks of the groups that the caller may see.
@@ -12235,7 +12338,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12247,7 +12350,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12260,7 +12363,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
 }
 
 // The webhooks.
@@ -12274,7 +12377,7 @@ type ListWebhooksReply struct {
 
 func (x *ListWebhooksReply) Reset() {
 	*x = ListWebhooksReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12286,7 +12389,7 @@ func (x *ListWebhooksReply) String() string {
 func (*ListWebhooksReply) ProtoMessage() {}
 
 func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12299,7 +12402,7 @@ func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksReply.ProtoReflect.Descriptor instead.
 func (*ListWebhooksReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *ListWebhooksReply) GetWebhooks() []*Webhook {
@@ -12334,7 +12437,7 @@ type Quotas struct {
 
 func (x *Quotas) Reset() {
 	*x = Quotas{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12346,7 +12449,7 @@ func (x *Quotas) String() string {
 func (*Quotas) ProtoMessage() {}
 
 func (x *Quotas) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12359,7 +12462,7 @@ func (x *Quotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quotas.ProtoReflect.Descriptor instead.
 func (*Quotas) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *Quotas) GetMessagesPerSecond() uint64 {
@@ -12426,7 +12529,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12438,7 +12541,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12451,7 +12554,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *Account) GetName() string {
@@ -12488,7 +12591,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12500,7 +12603,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12513,7 +12616,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -12541,7 +12644,7 @@ type CreateTenantReply struct {
 
 func (x *CreateTenantReply) Reset() {
 	*x = CreateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12553,7 +12656,7 @@ func (x *CreateTenantReply) String() string {
 func (*CreateTenantReply) ProtoMessage() {}
 
 func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12566,7 +12669,7 @@ func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantReply.ProtoReflect.Descriptor instead.
 func (*CreateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *CreateTenantReply) GetTenant() *Account {
@@ -12589,7 +12692,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12601,7 +12704,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12614,7 +12717,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -12642,7 +12745,7 @@ type UpdateTenantReply struct {
 
 func (x *UpdateTenantReply) Reset() {
 	*x = UpdateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12654,7 +12757,7 @@ func (x *UpdateTenantReply) String() string {
 func (*UpdateTenantReply) ProtoMessage() {}
 
 func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12667,7 +12770,7 @@ func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantReply.ProtoReflect.Descriptor instead.
 func (*UpdateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *UpdateTenantReply) GetTenant() *Account {
@@ -12688,7 +12791,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12700,7 +12803,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12713,7 +12816,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *DeleteTenantRequest) GetName() string {
@@ -12732,7 +12835,7 @@ type DeleteTenantReply struct {
 
 func (x *DeleteTenantReply) Reset() {
 	*x = DeleteTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12744,7 +12847,7 @@ func (x *DeleteTenantReply) String() string {
 func (*DeleteTenantReply) ProtoMessage() {}
 
 func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12757,7 +12860,7 @@ func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantReply.ProtoReflect.Descriptor instead.
 func (*DeleteTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
 }
 
 // Lists the tenants that the caller may see.
@@ -12769,7 +12872,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12781,7 +12884,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12794,7 +12897,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
 }
 
 // The tenants.
@@ -12808,7 +12911,7 @@ type ListTenantsReply struct {
 
 func (x *ListTenantsReply) Reset() {
 	*x = ListTenantsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12820,7 +12923,7 @@ func (x *ListTenantsReply) String() string {
 func (*ListTenantsReply) ProtoMessage() {}
 
 func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12833,7 +12936,7 @@ func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsReply.ProtoReflect.Descriptor instead.
 func (*ListTenantsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *ListTenantsReply) GetTenants() []*Account {
@@ -12854,7 +12957,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12866,7 +12969,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12879,7 +12982,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -12904,7 +13007,7 @@ type GetTenantReply struct {
 
 func (x *GetTenantReply) Reset() {
 	*x = GetTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12916,7 +13019,7 @@ func (x *GetTenantReply) String() string {
 func (*GetTenantReply) ProtoMessage() {}
 
 func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12929,7 +13032,7 @@ func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantReply.ProtoReflect.Descriptor instead.
 func (*GetTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *GetTenantReply) GetTenant() *Account {
@@ -12966,7 +13069,7 @@ type UpdateUserQuotasRequest struct {
 
 func (x *UpdateUserQuotasRequest) Reset() {
 	*x = UpdateUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12978,7 +13081,7 @@ func (x *UpdateUserQuotasRequest) String() string {
 func (*UpdateUserQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12991,7 +13094,7 @@ func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *UpdateUserQuotasRequest) GetName() string {
@@ -13019,7 +13122,7 @@ type UpdateUserQuotasReply struct {
 
 func (x *UpdateUserQuotasReply) Reset() {
 	*x = UpdateUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13031,7 +13134,7 @@ func (x *UpdateUserQuotasReply) String() string {
 func (*UpdateUserQuotasReply) ProtoMessage() {}
 
 func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13044,7 +13147,7 @@ func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *UpdateUserQuotasReply) GetUser() *Account {
@@ -13065,7 +13168,7 @@ type GetUserQuotasRequest struct {
 
 func (x *GetUserQuotasRequest) Reset() {
 	*x = GetUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13077,7 +13180,7 @@ func (x *GetUserQuotasRequest) String() string {
 func (*GetUserQuotasRequest) ProtoMessage() {}
 
 func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13090,7 +13193,7 @@ func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *GetUserQuotasRequest) GetName() string {
@@ -13111,7 +13214,7 @@ type GetUserQuotasReply struct {
 
 func (x *GetUserQuotasReply) Reset() {
 	*x = GetUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13123,7 +13226,7 @@ func (x *GetUserQuotasReply) String() string {
 func (*GetUserQuotasReply) ProtoMessage() {}
 
 func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13136,7 +13239,7 @@ func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *GetUserQuotasReply) GetUser() *Account {
@@ -13155,7 +13258,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13167,7 +13270,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13180,7 +13283,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
 }
 
 // The cluster as the responding node sees it.
@@ -13202,7 +13305,7 @@ type GetClusterStatusReply struct {
 
 func (x *GetClusterStatusReply) Reset() {
 	*x = GetClusterStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13214,7 +13317,7 @@ func (x *GetClusterStatusReply) String() string {
 func (*GetClusterStatusReply) ProtoMessage() {}
 
 func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13227,7 +13330,7 @@ func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusReply.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *GetClusterStatusReply) GetCluster() string {
@@ -13288,7 +13391,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13300,7 +13403,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13313,7 +13416,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *NodeStatus) GetNode() string {
@@ -13390,7 +13493,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13402,7 +13505,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13415,7 +13518,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *ShardStatus) GetShard() uint32 {
@@ -13483,7 +13586,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13495,7 +13598,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13508,7 +13611,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
 }
 
 // All nodes known to the responding node. For a node's own report, call GetNode on that node.
@@ -13526,7 +13629,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13538,7 +13641,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13551,7 +13654,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ListNodesReply) GetCluster() string {
@@ -13589,7 +13692,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13601,7 +13704,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13614,7 +13717,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -13646,7 +13749,7 @@ type GetNodeReply struct {
 
 func (x *GetNodeReply) Reset() {
 	*x = GetNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13658,7 +13761,7 @@ func (x *GetNodeReply) String() string {
 func (*GetNodeReply) ProtoMessage() {}
 
 func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13671,7 +13774,7 @@ func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReply.ProtoReflect.Descriptor instead.
 func (*GetNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *GetNodeReply) GetCluster() string {
@@ -13795,7 +13898,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13807,7 +13910,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13820,7 +13923,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *NodeReport) GetVersion() string {
@@ -14118,7 +14221,7 @@ type DatabaseConflict struct {
 
 func (x *DatabaseConflict) Reset() {
 	*x = DatabaseConflict{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14130,7 +14233,7 @@ func (x *DatabaseConflict) String() string {
 func (*DatabaseConflict) ProtoMessage() {}
 
 func (x *DatabaseConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14143,7 +14246,7 @@ func (x *DatabaseConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseConflict.ProtoReflect.Descriptor instead.
 func (*DatabaseConflict) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *DatabaseConflict) GetGroup() string {
@@ -14182,7 +14285,7 @@ type UnreadTopic struct {
 
 func (x *UnreadTopic) Reset() {
 	*x = UnreadTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14194,7 +14297,7 @@ func (x *UnreadTopic) String() string {
 func (*UnreadTopic) ProtoMessage() {}
 
 func (x *UnreadTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14207,7 +14310,7 @@ func (x *UnreadTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreadTopic.ProtoReflect.Descriptor instead.
 func (*UnreadTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *UnreadTopic) GetGroup() string {
@@ -14248,7 +14351,7 @@ type ExpiringCredential struct {
 
 func (x *ExpiringCredential) Reset() {
 	*x = ExpiringCredential{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14260,7 +14363,7 @@ func (x *ExpiringCredential) String() string {
 func (*ExpiringCredential) ProtoMessage() {}
 
 func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14273,7 +14376,7 @@ func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpiringCredential.ProtoReflect.Descriptor instead.
 func (*ExpiringCredential) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *ExpiringCredential) GetUser() string {
@@ -14319,7 +14422,7 @@ type UpgradeStatus struct {
 
 func (x *UpgradeStatus) Reset() {
 	*x = UpgradeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14331,7 +14434,7 @@ func (x *UpgradeStatus) String() string {
 func (*UpgradeStatus) ProtoMessage() {}
 
 func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14344,7 +14447,7 @@ func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStatus.ProtoReflect.Descriptor instead.
 func (*UpgradeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *UpgradeStatus) GetHolds() bool {
@@ -14385,7 +14488,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14397,7 +14500,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14410,7 +14513,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *NodeLoad) GetBusyPercent() uint32 {
@@ -14451,7 +14554,7 @@ type BusyTopic struct {
 
 func (x *BusyTopic) Reset() {
 	*x = BusyTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14463,7 +14566,7 @@ func (x *BusyTopic) String() string {
 func (*BusyTopic) ProtoMessage() {}
 
 func (x *BusyTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14476,7 +14579,7 @@ func (x *BusyTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BusyTopic.ProtoReflect.Descriptor instead.
 func (*BusyTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *BusyTopic) GetTopic() string {
@@ -14532,7 +14635,7 @@ type NodeSetup struct {
 
 func (x *NodeSetup) Reset() {
 	*x = NodeSetup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14544,7 +14647,7 @@ func (x *NodeSetup) String() string {
 func (*NodeSetup) ProtoMessage() {}
 
 func (x *NodeSetup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14557,7 +14660,7 @@ func (x *NodeSetup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSetup.ProtoReflect.Descriptor instead.
 func (*NodeSetup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *NodeSetup) GetPublicListeners() []string {
@@ -14622,7 +14725,7 @@ type NodeZone struct {
 
 func (x *NodeZone) Reset() {
 	*x = NodeZone{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14634,7 +14737,7 @@ func (x *NodeZone) String() string {
 func (*NodeZone) ProtoMessage() {}
 
 func (x *NodeZone) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14647,7 +14750,7 @@ func (x *NodeZone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeZone.ProtoReflect.Descriptor instead.
 func (*NodeZone) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *NodeZone) GetNode() string {
@@ -14681,7 +14784,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14693,7 +14796,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14706,7 +14809,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *DiskStatus) GetSyncMs() uint64 {
@@ -14752,7 +14855,7 @@ type StalledReplica struct {
 
 func (x *StalledReplica) Reset() {
 	*x = StalledReplica{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14764,7 +14867,7 @@ func (x *StalledReplica) String() string {
 func (*StalledReplica) ProtoMessage() {}
 
 func (x *StalledReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14777,7 +14880,7 @@ func (x *StalledReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledReplica.ProtoReflect.Descriptor instead.
 func (*StalledReplica) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *StalledReplica) GetShard() uint32 {
@@ -14818,7 +14921,7 @@ type BlockedKey struct {
 
 func (x *BlockedKey) Reset() {
 	*x = BlockedKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14830,7 +14933,7 @@ func (x *BlockedKey) String() string {
 func (*BlockedKey) ProtoMessage() {}
 
 func (x *BlockedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14843,7 +14946,7 @@ func (x *BlockedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedKey.ProtoReflect.Descriptor instead.
 func (*BlockedKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *BlockedKey) GetTopic() string {
@@ -14894,7 +14997,7 @@ type StalledConsumers struct {
 
 func (x *StalledConsumers) Reset() {
 	*x = StalledConsumers{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14906,7 +15009,7 @@ func (x *StalledConsumers) String() string {
 func (*StalledConsumers) ProtoMessage() {}
 
 func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14919,7 +15022,7 @@ func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledConsumers.ProtoReflect.Descriptor instead.
 func (*StalledConsumers) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *StalledConsumers) GetGroup() string {
@@ -14970,7 +15073,7 @@ type StalledGroup struct {
 
 func (x *StalledGroup) Reset() {
 	*x = StalledGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14982,7 +15085,7 @@ func (x *StalledGroup) String() string {
 func (*StalledGroup) ProtoMessage() {}
 
 func (x *StalledGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14995,7 +15098,7 @@ func (x *StalledGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledGroup.ProtoReflect.Descriptor instead.
 func (*StalledGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *StalledGroup) GetGroup() string {
@@ -15025,7 +15128,7 @@ type UnprotectedGroup struct {
 
 func (x *UnprotectedGroup) Reset() {
 	*x = UnprotectedGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15037,7 +15140,7 @@ func (x *UnprotectedGroup) String() string {
 func (*UnprotectedGroup) ProtoMessage() {}
 
 func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15050,7 +15153,7 @@ func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnprotectedGroup.ProtoReflect.Descriptor instead.
 func (*UnprotectedGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *UnprotectedGroup) GetGroup() string {
@@ -15078,7 +15181,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15090,7 +15193,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15103,7 +15206,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *GetHistoryRequest) GetLimit() uint32 {
@@ -15132,7 +15235,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15144,7 +15247,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15157,7 +15260,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *GetHistoryReply) GetCluster() string {
@@ -15242,7 +15345,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15254,7 +15357,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15267,7 +15370,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *HistorySample) GetTimeMs() int64 {
@@ -15412,7 +15515,7 @@ type GetFlowsRequest struct {
 
 func (x *GetFlowsRequest) Reset() {
 	*x = GetFlowsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15424,7 +15527,7 @@ func (x *GetFlowsRequest) String() string {
 func (*GetFlowsRequest) ProtoMessage() {}
 
 func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15437,7 +15540,7 @@ func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
 }
 
 // One node's flows, with the rates of the last 20 to 30 s. For the cluster's, ask every node and add them up.
@@ -15457,7 +15560,7 @@ type GetFlowsReply struct {
 
 func (x *GetFlowsReply) Reset() {
 	*x = GetFlowsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15469,7 +15572,7 @@ func (x *GetFlowsReply) String() string {
 func (*GetFlowsReply) ProtoMessage() {}
 
 func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15482,7 +15585,7 @@ func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsReply.ProtoReflect.Descriptor instead.
 func (*GetFlowsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *GetFlowsReply) GetCluster() string {
@@ -15528,7 +15631,7 @@ type ProducerFlow struct {
 
 func (x *ProducerFlow) Reset() {
 	*x = ProducerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15540,7 +15643,7 @@ func (x *ProducerFlow) String() string {
 func (*ProducerFlow) ProtoMessage() {}
 
 func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15553,7 +15656,7 @@ func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerFlow.ProtoReflect.Descriptor instead.
 func (*ProducerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *ProducerFlow) GetGroup() string {
@@ -15596,7 +15699,7 @@ type ConsumerFlow struct {
 
 func (x *ConsumerFlow) Reset() {
 	*x = ConsumerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15608,7 +15711,7 @@ func (x *ConsumerFlow) String() string {
 func (*ConsumerFlow) ProtoMessage() {}
 
 func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15621,7 +15724,7 @@ func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerFlow.ProtoReflect.Descriptor instead.
 func (*ConsumerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *ConsumerFlow) GetGroup() string {
@@ -15683,7 +15786,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15695,7 +15798,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15708,7 +15811,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *GatewayStatus) GetGateway() string {
@@ -15789,7 +15892,7 @@ type GroupLag struct {
 
 func (x *GroupLag) Reset() {
 	*x = GroupLag{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15801,7 +15904,7 @@ func (x *GroupLag) String() string {
 func (*GroupLag) ProtoMessage() {}
 
 func (x *GroupLag) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15814,7 +15917,7 @@ func (x *GroupLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLag.ProtoReflect.Descriptor instead.
 func (*GroupLag) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *GroupLag) GetGroup() string {
@@ -15891,7 +15994,7 @@ type DeadLetterCounts struct {
 
 func (x *DeadLetterCounts) Reset() {
 	*x = DeadLetterCounts{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15903,7 +16006,7 @@ func (x *DeadLetterCounts) String() string {
 func (*DeadLetterCounts) ProtoMessage() {}
 
 func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15916,7 +16019,7 @@ func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCounts.ProtoReflect.Descriptor instead.
 func (*DeadLetterCounts) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *DeadLetterCounts) GetGroups() []*DeadLetterCount {
@@ -15941,7 +16044,7 @@ type DeadLetterCount struct {
 
 func (x *DeadLetterCount) Reset() {
 	*x = DeadLetterCount{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15953,7 +16056,7 @@ func (x *DeadLetterCount) String() string {
 func (*DeadLetterCount) ProtoMessage() {}
 
 func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15966,7 +16069,7 @@ func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCount.ProtoReflect.Descriptor instead.
 func (*DeadLetterCount) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *DeadLetterCount) GetGroup() string {
@@ -16003,7 +16106,7 @@ type CertificateStatus struct {
 
 func (x *CertificateStatus) Reset() {
 	*x = CertificateStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16015,7 +16118,7 @@ func (x *CertificateStatus) String() string {
 func (*CertificateStatus) ProtoMessage() {}
 
 func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16028,7 +16131,7 @@ func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateStatus.ProtoReflect.Descriptor instead.
 func (*CertificateStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *CertificateStatus) GetShownTo() string {
@@ -16058,7 +16161,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16070,7 +16173,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16083,7 +16186,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *ListShardsRequest) GetFirstShard() uint32 {
@@ -16115,7 +16218,7 @@ type ListShardsReply struct {
 
 func (x *ListShardsReply) Reset() {
 	*x = ListShardsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16127,7 +16230,7 @@ func (x *ListShardsReply) String() string {
 func (*ListShardsReply) ProtoMessage() {}
 
 func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16140,7 +16243,7 @@ func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsReply.ProtoReflect.Descriptor instead.
 func (*ListShardsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *ListShardsReply) GetCluster() string {
@@ -16177,7 +16280,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16189,7 +16292,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16202,7 +16305,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *BeginBackupRequest) GetSession() uint64 {
@@ -16232,7 +16335,7 @@ type BeginBackupReply struct {
 
 func (x *BeginBackupReply) Reset() {
 	*x = BeginBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16244,7 +16347,7 @@ func (x *BeginBackupReply) String() string {
 func (*BeginBackupReply) ProtoMessage() {}
 
 func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16257,7 +16360,7 @@ func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupReply.ProtoReflect.Descriptor instead.
 func (*BeginBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *BeginBackupReply) GetShards() []*BackupShard {
@@ -16295,7 +16398,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16307,7 +16410,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16320,7 +16423,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -16376,7 +16479,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16388,7 +16491,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16401,7 +16504,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *ConfirmBackupRequest) GetSession() uint64 {
@@ -16420,7 +16523,7 @@ type ConfirmBackupReply struct {
 
 func (x *ConfirmBackupReply) Reset() {
 	*x = ConfirmBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16432,7 +16535,7 @@ func (x *ConfirmBackupReply) String() string {
 func (*ConfirmBackupReply) ProtoMessage() {}
 
 func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16445,7 +16548,7 @@ func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupReply.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
 }
 
 // Asks for a page of a captured shard.
@@ -16471,7 +16574,7 @@ type GetBackupPageRequest struct {
 
 func (x *GetBackupPageRequest) Reset() {
 	*x = GetBackupPageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16483,7 +16586,7 @@ func (x *GetBackupPageRequest) String() string {
 func (*GetBackupPageRequest) ProtoMessage() {}
 
 func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16496,7 +16599,7 @@ func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupPageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *GetBackupPageRequest) GetSession() uint64 {
@@ -16565,7 +16668,7 @@ type GetBackupPageReply struct {
 
 func (x *GetBackupPageReply) Reset() {
 	*x = GetBackupPageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16577,7 +16680,7 @@ func (x *GetBackupPageReply) String() string {
 func (*GetBackupPageReply) ProtoMessage() {}
 
 func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16590,7 +16693,7 @@ func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageReply.ProtoReflect.Descriptor instead.
 func (*GetBackupPageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *GetBackupPageReply) GetData() []byte {
@@ -16632,7 +16735,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16644,7 +16747,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16657,7 +16760,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *EndBackupRequest) GetSession() uint64 {
@@ -16676,7 +16779,7 @@ type EndBackupReply struct {
 
 func (x *EndBackupReply) Reset() {
 	*x = EndBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16688,7 +16791,7 @@ func (x *EndBackupReply) String() string {
 func (*EndBackupReply) ProtoMessage() {}
 
 func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16701,7 +16804,7 @@ func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupReply.ProtoReflect.Descriptor instead.
 func (*EndBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
 }
 
 // Asks for the responding node's replica of a shard. A node without one returns NOT_LEADER with the leader's address.
@@ -16715,7 +16818,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16727,7 +16830,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16740,7 +16843,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *GetShardRequest) GetShard() uint32 {
@@ -16765,7 +16868,7 @@ type GetShardReply struct {
 
 func (x *GetShardReply) Reset() {
 	*x = GetShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16777,7 +16880,7 @@ func (x *GetShardReply) String() string {
 func (*GetShardReply) ProtoMessage() {}
 
 func (x *GetShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16790,7 +16893,7 @@ func (x *GetShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardReply.ProtoReflect.Descriptor instead.
 func (*GetShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *GetShardReply) GetCluster() string {
@@ -16845,7 +16948,7 @@ type ShardReport struct {
 
 func (x *ShardReport) Reset() {
 	*x = ShardReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16857,7 +16960,7 @@ func (x *ShardReport) String() string {
 func (*ShardReport) ProtoMessage() {}
 
 func (x *ShardReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16870,7 +16973,7 @@ func (x *ShardReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReport.ProtoReflect.Descriptor instead.
 func (*ShardReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *ShardReport) GetStatus() *ShardStatus {
@@ -16971,7 +17074,7 @@ type PeerCopy struct {
 
 func (x *PeerCopy) Reset() {
 	*x = PeerCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16983,7 +17086,7 @@ func (x *PeerCopy) String() string {
 func (*PeerCopy) ProtoMessage() {}
 
 func (x *PeerCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16996,7 +17099,7 @@ func (x *PeerCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCopy.ProtoReflect.Descriptor instead.
 func (*PeerCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *PeerCopy) GetNode() string {
@@ -17078,7 +17181,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17090,7 +17193,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17103,7 +17206,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *Operation) GetOperation() uint64 {
@@ -17221,7 +17324,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17233,7 +17336,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17246,7 +17349,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *PlanStep) GetKind() PlanStepKind {
@@ -17294,7 +17397,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17306,7 +17409,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17319,7 +17422,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *AddNodeRequest) GetNode() string {
@@ -17366,7 +17469,7 @@ type AddNodeReply struct {
 
 func (x *AddNodeReply) Reset() {
 	*x = AddNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17378,7 +17481,7 @@ func (x *AddNodeReply) String() string {
 func (*AddNodeReply) ProtoMessage() {}
 
 func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17391,7 +17494,7 @@ func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeReply.ProtoReflect.Descriptor instead.
 func (*AddNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *AddNodeReply) GetSteps() []*PlanStep {
@@ -17428,7 +17531,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17440,7 +17543,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17453,7 +17556,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -17483,7 +17586,7 @@ type RemoveNodeReply struct {
 
 func (x *RemoveNodeReply) Reset() {
 	*x = RemoveNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17495,7 +17598,7 @@ func (x *RemoveNodeReply) String() string {
 func (*RemoveNodeReply) ProtoMessage() {}
 
 func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17508,7 +17611,7 @@ func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*RemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *RemoveNodeReply) GetSteps() []*PlanStep {
@@ -17545,7 +17648,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17557,7 +17660,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17570,7 +17673,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *ReplaceNodeRequest) GetNode() string {
@@ -17624,7 +17727,7 @@ type ReplaceNodeReply struct {
 
 func (x *ReplaceNodeReply) Reset() {
 	*x = ReplaceNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17636,7 +17739,7 @@ func (x *ReplaceNodeReply) String() string {
 func (*ReplaceNodeReply) ProtoMessage() {}
 
 func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17649,7 +17752,7 @@ func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeReply.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *ReplaceNodeReply) GetSteps() []*PlanStep {
@@ -17688,7 +17791,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17700,7 +17803,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17713,7 +17816,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -17750,7 +17853,7 @@ type TransferShardReply struct {
 
 func (x *TransferShardReply) Reset() {
 	*x = TransferShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17762,7 +17865,7 @@ func (x *TransferShardReply) String() string {
 func (*TransferShardReply) ProtoMessage() {}
 
 func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17775,7 +17878,7 @@ func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardReply.ProtoReflect.Descriptor instead.
 func (*TransferShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *TransferShardReply) GetSteps() []*PlanStep {
@@ -17806,7 +17909,7 @@ type SyncShardTimeRequest struct {
 
 func (x *SyncShardTimeRequest) Reset() {
 	*x = SyncShardTimeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17818,7 +17921,7 @@ func (x *SyncShardTimeRequest) String() string {
 func (*SyncShardTimeRequest) ProtoMessage() {}
 
 func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17831,7 +17934,7 @@ func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeRequest.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *SyncShardTimeRequest) GetShard() uint32 {
@@ -17861,7 +17964,7 @@ type SyncShardTimeReply struct {
 
 func (x *SyncShardTimeReply) Reset() {
 	*x = SyncShardTimeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17873,7 +17976,7 @@ func (x *SyncShardTimeReply) String() string {
 func (*SyncShardTimeReply) ProtoMessage() {}
 
 func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17886,7 +17989,7 @@ func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeReply.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *SyncShardTimeReply) GetAheadMs() int64 {
@@ -17918,7 +18021,7 @@ type ResizeClusterRequest struct {
 
 func (x *ResizeClusterRequest) Reset() {
 	*x = ResizeClusterRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17930,7 +18033,7 @@ func (x *ResizeClusterRequest) String() string {
 func (*ResizeClusterRequest) ProtoMessage() {}
 
 func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17943,7 +18046,7 @@ func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ResizeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *ResizeClusterRequest) GetShardCount() uint32 {
@@ -17982,7 +18085,7 @@ type ResizeClusterReply struct {
 
 func (x *ResizeClusterReply) Reset() {
 	*x = ResizeClusterReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17994,7 +18097,7 @@ func (x *ResizeClusterReply) String() string {
 func (*ResizeClusterReply) ProtoMessage() {}
 
 func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18007,7 +18110,7 @@ func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterReply.ProtoReflect.Descriptor instead.
 func (*ResizeClusterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *ResizeClusterReply) GetShardCount() uint32 {
@@ -18044,7 +18147,7 @@ type SetZonesRequest struct {
 
 func (x *SetZonesRequest) Reset() {
 	*x = SetZonesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18056,7 +18159,7 @@ func (x *SetZonesRequest) String() string {
 func (*SetZonesRequest) ProtoMessage() {}
 
 func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18069,7 +18172,7 @@ func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesRequest.ProtoReflect.Descriptor instead.
 func (*SetZonesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *SetZonesRequest) GetZones() []*NodeZone {
@@ -18099,7 +18202,7 @@ type SetZonesReply struct {
 
 func (x *SetZonesReply) Reset() {
 	*x = SetZonesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18111,7 +18214,7 @@ func (x *SetZonesReply) String() string {
 func (*SetZonesReply) ProtoMessage() {}
 
 func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18124,7 +18227,7 @@ func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesReply.ProtoReflect.Descriptor instead.
 func (*SetZonesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *SetZonesReply) GetSteps() []*PlanStep {
@@ -18153,7 +18256,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18165,7 +18268,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18178,7 +18281,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *FinishUpgradeRequest) GetDryRun() bool {
@@ -18199,7 +18302,7 @@ type FinishUpgradeReply struct {
 
 func (x *FinishUpgradeReply) Reset() {
 	*x = FinishUpgradeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18211,7 +18314,7 @@ func (x *FinishUpgradeReply) String() string {
 func (*FinishUpgradeReply) ProtoMessage() {}
 
 func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18224,7 +18327,7 @@ func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeReply.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *FinishUpgradeReply) GetFeatures() []string {
@@ -18247,7 +18350,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18259,7 +18362,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18272,7 +18375,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -18300,7 +18403,7 @@ type DrainNodeReply struct {
 
 func (x *DrainNodeReply) Reset() {
 	*x = DrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18312,7 +18415,7 @@ func (x *DrainNodeReply) String() string {
 func (*DrainNodeReply) ProtoMessage() {}
 
 func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18325,7 +18428,7 @@ func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeReply.ProtoReflect.Descriptor instead.
 func (*DrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
 }
 
 func (x *DrainNodeReply) GetSteps() []*PlanStep {
@@ -18346,7 +18449,7 @@ type UndrainNodeRequest struct {
 
 func (x *UndrainNodeRequest) Reset() {
 	*x = UndrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18358,7 +18461,7 @@ func (x *UndrainNodeRequest) String() string {
 func (*UndrainNodeRequest) ProtoMessage() {}
 
 func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18371,7 +18474,7 @@ func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*UndrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
 }
 
 func (x *UndrainNodeRequest) GetNode() string {
@@ -18390,7 +18493,7 @@ type UndrainNodeReply struct {
 
 func (x *UndrainNodeReply) Reset() {
 	*x = UndrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18402,7 +18505,7 @@ func (x *UndrainNodeReply) String() string {
 func (*UndrainNodeReply) ProtoMessage() {}
 
 func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18415,7 +18518,7 @@ func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeReply.ProtoReflect.Descriptor instead.
 func (*UndrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
 }
 
 // Lists node operations.
@@ -18431,7 +18534,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18443,7 +18546,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18456,7 +18559,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
 }
 
 func (x *ListOperationsRequest) GetBefore() uint64 {
@@ -18484,7 +18587,7 @@ type ListOperationsReply struct {
 
 func (x *ListOperationsReply) Reset() {
 	*x = ListOperationsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18496,7 +18599,7 @@ func (x *ListOperationsReply) String() string {
 func (*ListOperationsReply) ProtoMessage() {}
 
 func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18509,7 +18612,7 @@ func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsReply.ProtoReflect.Descriptor instead.
 func (*ListOperationsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
 }
 
 func (x *ListOperationsReply) GetOperations() []*Operation {
@@ -18530,7 +18633,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18542,7 +18645,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18555,7 +18658,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
 }
 
 func (x *GetOperationRequest) GetOperation() uint64 {
@@ -18576,7 +18679,7 @@ type GetOperationReply struct {
 
 func (x *GetOperationReply) Reset() {
 	*x = GetOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18588,7 +18691,7 @@ func (x *GetOperationReply) String() string {
 func (*GetOperationReply) ProtoMessage() {}
 
 func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18601,7 +18704,7 @@ func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationReply.ProtoReflect.Descriptor instead.
 func (*GetOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
 }
 
 func (x *GetOperationReply) GetOperation() *Operation {
@@ -18624,7 +18727,7 @@ type CancelOperationRequest struct {
 
 func (x *CancelOperationRequest) Reset() {
 	*x = CancelOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18636,7 +18739,7 @@ func (x *CancelOperationRequest) String() string {
 func (*CancelOperationRequest) ProtoMessage() {}
 
 func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18649,7 +18752,7 @@ func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
 }
 
 func (x *CancelOperationRequest) GetOperation() uint64 {
@@ -18679,7 +18782,7 @@ type CancelOperationReply struct {
 
 func (x *CancelOperationReply) Reset() {
 	*x = CancelOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18691,7 +18794,7 @@ func (x *CancelOperationReply) String() string {
 func (*CancelOperationReply) ProtoMessage() {}
 
 func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18704,7 +18807,7 @@ func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationReply.ProtoReflect.Descriptor instead.
 func (*CancelOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
 }
 
 func (x *CancelOperationReply) GetSteps() []*PlanStep {
@@ -18731,7 +18834,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18743,7 +18846,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18756,7 +18859,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
 }
 
 // The cluster's CA.
@@ -18770,7 +18873,7 @@ type GetAuthorityReply struct {
 
 func (x *GetAuthorityReply) Reset() {
 	*x = GetAuthorityReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18782,7 +18885,7 @@ func (x *GetAuthorityReply) String() string {
 func (*GetAuthorityReply) ProtoMessage() {}
 
 func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18795,7 +18898,7 @@ func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityReply.ProtoReflect.Descriptor instead.
 func (*GetAuthorityReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
 }
 
 func (x *GetAuthorityReply) GetAuthority() string {
@@ -18834,7 +18937,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18846,7 +18949,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18859,7 +18962,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -18952,7 +19055,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18964,7 +19067,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18977,7 +19080,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
 }
 
 func (x *JoinReply) GetCertificate() string {
@@ -19056,7 +19159,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19068,7 +19171,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19081,7 +19184,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
 }
 
 func (x *Setting) GetName() string {
@@ -19114,7 +19217,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19126,7 +19229,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19139,7 +19242,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
 }
 
 func (x *Grant) GetPermission() string {
@@ -19178,7 +19281,7 @@ type UserKey struct {
 
 func (x *UserKey) Reset() {
 	*x = UserKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19190,7 +19293,7 @@ func (x *UserKey) String() string {
 func (*UserKey) ProtoMessage() {}
 
 func (x *UserKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19203,7 +19306,7 @@ func (x *UserKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserKey.ProtoReflect.Descriptor instead.
 func (*UserKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
 }
 
 func (x *UserKey) GetKeyId() string {
@@ -19248,7 +19351,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19260,7 +19363,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19273,7 +19376,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
 }
 
 func (x *User) GetName() string {
@@ -19329,7 +19432,7 @@ type UserReply struct {
 
 func (x *UserReply) Reset() {
 	*x = UserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19341,7 +19444,7 @@ func (x *UserReply) String() string {
 func (*UserReply) ProtoMessage() {}
 
 func (x *UserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19354,7 +19457,7 @@ func (x *UserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserReply.ProtoReflect.Descriptor instead.
 func (*UserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
 }
 
 func (x *UserReply) GetUser() *User {
@@ -19385,7 +19488,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19397,7 +19500,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19410,7 +19513,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -19469,7 +19572,7 @@ type AddUserKeyRequest struct {
 
 func (x *AddUserKeyRequest) Reset() {
 	*x = AddUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19481,7 +19584,7 @@ func (x *AddUserKeyRequest) String() string {
 func (*AddUserKeyRequest) ProtoMessage() {}
 
 func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19494,7 +19597,7 @@ func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*AddUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
 }
 
 func (x *AddUserKeyRequest) GetName() string {
@@ -19545,7 +19648,7 @@ type DeleteUserKeyRequest struct {
 
 func (x *DeleteUserKeyRequest) Reset() {
 	*x = DeleteUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19557,7 +19660,7 @@ func (x *DeleteUserKeyRequest) String() string {
 func (*DeleteUserKeyRequest) ProtoMessage() {}
 
 func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19570,7 +19673,7 @@ func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
 }
 
 func (x *DeleteUserKeyRequest) GetName() string {
@@ -19598,7 +19701,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19610,7 +19713,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19623,7 +19726,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -19642,7 +19745,7 @@ type DeleteUserReply struct {
 
 func (x *DeleteUserReply) Reset() {
 	*x = DeleteUserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19654,7 +19757,7 @@ func (x *DeleteUserReply) String() string {
 func (*DeleteUserReply) ProtoMessage() {}
 
 func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19667,7 +19770,7 @@ func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserReply.ProtoReflect.Descriptor instead.
 func (*DeleteUserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
 }
 
 // Rejects every call of a principal, and stops its streams, webhooks and mirrors. A repeat succeeds.
@@ -19681,7 +19784,7 @@ type SuspendUserRequest struct {
 
 func (x *SuspendUserRequest) Reset() {
 	*x = SuspendUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19693,7 +19796,7 @@ func (x *SuspendUserRequest) String() string {
 func (*SuspendUserRequest) ProtoMessage() {}
 
 func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19706,7 +19809,7 @@ func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendUserRequest.ProtoReflect.Descriptor instead.
 func (*SuspendUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
 }
 
 func (x *SuspendUserRequest) GetName() string {
@@ -19727,7 +19830,7 @@ type ResumeUserRequest struct {
 
 func (x *ResumeUserRequest) Reset() {
 	*x = ResumeUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19739,7 +19842,7 @@ func (x *ResumeUserRequest) String() string {
 func (*ResumeUserRequest) ProtoMessage() {}
 
 func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19752,7 +19855,7 @@ func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeUserRequest.ProtoReflect.Descriptor instead.
 func (*ResumeUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
 }
 
 func (x *ResumeUserRequest) GetName() string {
@@ -19775,7 +19878,7 @@ type UpdateDefaultQuotasRequest struct {
 
 func (x *UpdateDefaultQuotasRequest) Reset() {
 	*x = UpdateDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19787,7 +19890,7 @@ func (x *UpdateDefaultQuotasRequest) String() string {
 func (*UpdateDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19800,7 +19903,7 @@ func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
 }
 
 func (x *UpdateDefaultQuotasRequest) GetKind() string {
@@ -19828,7 +19931,7 @@ type GetDefaultQuotasRequest struct {
 
 func (x *GetDefaultQuotasRequest) Reset() {
 	*x = GetDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19840,7 +19943,7 @@ func (x *GetDefaultQuotasRequest) String() string {
 func (*GetDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19853,7 +19956,7 @@ func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
 }
 
 func (x *GetDefaultQuotasRequest) GetKind() string {
@@ -19874,7 +19977,7 @@ type DefaultQuotasReply struct {
 
 func (x *DefaultQuotasReply) Reset() {
 	*x = DefaultQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19886,7 +19989,7 @@ func (x *DefaultQuotasReply) String() string {
 func (*DefaultQuotasReply) ProtoMessage() {}
 
 func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19899,7 +20002,7 @@ func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DefaultQuotasReply.ProtoReflect.Descriptor instead.
 func (*DefaultQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{254}
 }
 
 func (x *DefaultQuotasReply) GetQuotas() *Quotas {
@@ -19920,7 +20023,7 @@ type GetUserRequest struct {
 
 func (x *GetUserRequest) Reset() {
 	*x = GetUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19932,7 +20035,7 @@ func (x *GetUserRequest) String() string {
 func (*GetUserRequest) ProtoMessage() {}
 
 func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19945,7 +20048,7 @@ func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserRequest.ProtoReflect.Descriptor instead.
 func (*GetUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{255}
 }
 
 func (x *GetUserRequest) GetName() string {
@@ -19968,7 +20071,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19980,7 +20083,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19993,7 +20096,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{254}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{256}
 }
 
 func (x *ListUsersRequest) GetAfter() string {
@@ -20021,7 +20124,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20033,7 +20136,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20046,7 +20149,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{255}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{257}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -20069,7 +20172,7 @@ type AddGrantsRequest struct {
 
 func (x *AddGrantsRequest) Reset() {
 	*x = AddGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20081,7 +20184,7 @@ func (x *AddGrantsRequest) String() string {
 func (*AddGrantsRequest) ProtoMessage() {}
 
 func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20094,7 +20197,7 @@ func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddGrantsRequest.ProtoReflect.Descriptor instead.
 func (*AddGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{256}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{258}
 }
 
 func (x *AddGrantsRequest) GetName() string {
@@ -20124,7 +20227,7 @@ type RemoveGrantsRequest struct {
 
 func (x *RemoveGrantsRequest) Reset() {
 	*x = RemoveGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[259]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20136,7 +20239,7 @@ func (x *RemoveGrantsRequest) String() string {
 func (*RemoveGrantsRequest) ProtoMessage() {}
 
 func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[259]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20149,7 +20252,7 @@ func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveGrantsRequest.ProtoReflect.Descriptor instead.
 func (*RemoveGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{257}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{259}
 }
 
 func (x *RemoveGrantsRequest) GetName() string {
@@ -20183,7 +20286,7 @@ type SetAuthModeRequest struct {
 
 func (x *SetAuthModeRequest) Reset() {
 	*x = SetAuthModeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[260]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20195,7 +20298,7 @@ func (x *SetAuthModeRequest) String() string {
 func (*SetAuthModeRequest) ProtoMessage() {}
 
 func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[258]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[260]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20208,7 +20311,7 @@ func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeRequest.ProtoReflect.Descriptor instead.
 func (*SetAuthModeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{258}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{260}
 }
 
 func (x *SetAuthModeRequest) GetMode() AuthMode {
@@ -20248,7 +20351,7 @@ type SetAuthModeReply struct {
 
 func (x *SetAuthModeReply) Reset() {
 	*x = SetAuthModeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[259]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[261]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20260,7 +20363,7 @@ func (x *SetAuthModeReply) String() string {
 func (*SetAuthModeReply) ProtoMessage() {}
 
 func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[259]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[261]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20273,7 +20376,7 @@ func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeReply.ProtoReflect.Descriptor instead.
 func (*SetAuthModeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{259}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{261}
 }
 
 // Returns the authorization mode, and the caller's identity and grants.
@@ -20285,7 +20388,7 @@ type GetAuthStatusRequest struct {
 
 func (x *GetAuthStatusRequest) Reset() {
 	*x = GetAuthStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[260]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[262]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20297,7 +20400,7 @@ func (x *GetAuthStatusRequest) String() string {
 func (*GetAuthStatusRequest) ProtoMessage() {}
 
 func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[260]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[262]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20310,7 +20413,7 @@ func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{260}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{262}
 }
 
 // The mode and the caller.
@@ -20332,7 +20435,7 @@ type GetAuthStatusReply struct {
 
 func (x *GetAuthStatusReply) Reset() {
 	*x = GetAuthStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[261]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[263]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20344,7 +20447,7 @@ func (x *GetAuthStatusReply) String() string {
 func (*GetAuthStatusReply) ProtoMessage() {}
 
 func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[261]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[263]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20357,7 +20460,7 @@ func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusReply.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{261}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{263}
 }
 
 func (x *GetAuthStatusReply) GetMode() AuthMode {
@@ -20413,7 +20516,7 @@ type GetPermissionRequest struct {
 
 func (x *GetPermissionRequest) Reset() {
 	*x = GetPermissionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[262]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[264]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20425,7 +20528,7 @@ func (x *GetPermissionRequest) String() string {
 func (*GetPermissionRequest) ProtoMessage() {}
 
 func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[262]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[264]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20438,7 +20541,7 @@ func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{262}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{264}
 }
 
 func (x *GetPermissionRequest) GetPermission() string {
@@ -20482,7 +20585,7 @@ type GetPermissionReply struct {
 
 func (x *GetPermissionReply) Reset() {
 	*x = GetPermissionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[263]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[265]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -20494,7 +20597,7 @@ func (x *GetPermissionReply) String() string {
 func (*GetPermissionReply) ProtoMessage() {}
 
 func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[263]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[265]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -20507,7 +20610,7 @@ func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionReply.ProtoReflect.Descriptor instead.
 func (*GetPermissionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{263}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{265}
 }
 
 func (x *GetPermissionReply) GetGranted() bool {
@@ -20791,7 +20894,12 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x06unread\x18\x01 \x01(\x04R\x06unread\x12!\n" +
 	"\fdead_letters\x18\x02 \x01(\x04R\vdeadLetters\x12\x1d\n" +
 	"\n" +
-	"was_member\x18\x03 \x01(\bR\twasMember\"l\n" +
+	"was_member\x18\x03 \x01(\bR\twasMember\"D\n" +
+	"\x10MoveGroupRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"(\n" +
+	"\x0eMoveGroupReply\x12\x16\n" +
+	"\x06topics\x18\x01 \x03(\tR\x06topics\"l\n" +
 	"\x11StartGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x12\n" +
@@ -22158,7 +22266,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x15AUTH_MODE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rAUTH_MODE_OFF\x10\x01\x12\x18\n" +
 	"\x14AUTH_MODE_AUDIT_ONLY\x10\x02\x12\x17\n" +
-	"\x13AUTH_MODE_ENFORCING\x10\x032\xd0?\n" +
+	"\x13AUTH_MODE_ENFORCING\x10\x032\x97@\n" +
 	"\x05Admin\x12K\n" +
 	"\vCreateTopic\x12\x1e.tallymq.v1.CreateTopicRequest\x1a\x1c.tallymq.v1.CreateTopicReply\x12K\n" +
 	"\vUpdateTopic\x12\x1e.tallymq.v1.UpdateTopicRequest\x1a\x1c.tallymq.v1.UpdateTopicReply\x12K\n" +
@@ -22177,7 +22285,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\bGetGroup\x12\x1b.tallymq.v1.GetGroupRequest\x1a\x19.tallymq.v1.GetGroupReply\x12K\n" +
 	"\vDeleteGroup\x12\x1e.tallymq.v1.DeleteGroupRequest\x1a\x1c.tallymq.v1.DeleteGroupReply\x12H\n" +
 	"\n" +
-	"LeaveTopic\x12\x1d.tallymq.v1.LeaveTopicRequest\x1a\x1b.tallymq.v1.LeaveTopicReply\x12H\n" +
+	"LeaveTopic\x12\x1d.tallymq.v1.LeaveTopicRequest\x1a\x1b.tallymq.v1.LeaveTopicReply\x12E\n" +
+	"\tMoveGroup\x12\x1c.tallymq.v1.MoveGroupRequest\x1a\x1a.tallymq.v1.MoveGroupReply\x12H\n" +
 	"\n" +
 	"StartGroup\x12\x1d.tallymq.v1.StartGroupRequest\x1a\x1b.tallymq.v1.StartGroupReply\x12l\n" +
 	"\x16ListUnfinishedMessages\x12).tallymq.v1.ListUnfinishedMessagesRequest\x1a'.tallymq.v1.ListUnfinishedMessagesReply\x12Q\n" +
@@ -22296,7 +22405,7 @@ func file_tallymq_proto_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 18)
-var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 264)
+var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 266)
 var file_tallymq_proto_admin_proto_goTypes = []any{
 	(TopicClass)(0),                       // 0: tallymq.v1.TopicClass
 	(TopicOrder)(0),                       // 1: tallymq.v1.TopicOrder
@@ -22356,234 +22465,236 @@ var file_tallymq_proto_admin_proto_goTypes = []any{
 	(*DeleteGroupReply)(nil),              // 55: tallymq.v1.DeleteGroupReply
 	(*LeaveTopicRequest)(nil),             // 56: tallymq.v1.LeaveTopicRequest
 	(*LeaveTopicReply)(nil),               // 57: tallymq.v1.LeaveTopicReply
-	(*StartGroupRequest)(nil),             // 58: tallymq.v1.StartGroupRequest
-	(*StartGroupReply)(nil),               // 59: tallymq.v1.StartGroupReply
-	(*ListDeadLettersRequest)(nil),        // 60: tallymq.v1.ListDeadLettersRequest
-	(*ListDeadLettersReply)(nil),          // 61: tallymq.v1.ListDeadLettersReply
-	(*DeleteDeadLettersRequest)(nil),      // 62: tallymq.v1.DeleteDeadLettersRequest
-	(*DeleteDeadLettersReply)(nil),        // 63: tallymq.v1.DeleteDeadLettersReply
-	(*BrowseDeadLettersRequest)(nil),      // 64: tallymq.v1.BrowseDeadLettersRequest
-	(*BrowseDeadLettersReply)(nil),        // 65: tallymq.v1.BrowseDeadLettersReply
-	(*RedriveDeadLettersRequest)(nil),     // 66: tallymq.v1.RedriveDeadLettersRequest
-	(*RedriveUnlessOvertakenRequest)(nil), // 67: tallymq.v1.RedriveUnlessOvertakenRequest
-	(*ScanGroupRequest)(nil),              // 68: tallymq.v1.ScanGroupRequest
-	(*ScanGroupReply)(nil),                // 69: tallymq.v1.ScanGroupReply
-	(*TraceTransactionsRequest)(nil),      // 70: tallymq.v1.TraceTransactionsRequest
-	(*TraceQueueRequest)(nil),             // 71: tallymq.v1.TraceQueueRequest
-	(*TopicQueue)(nil),                    // 72: tallymq.v1.TopicQueue
-	(*TraceReply)(nil),                    // 73: tallymq.v1.TraceReply
-	(*TracedMessage)(nil),                 // 74: tallymq.v1.TracedMessage
-	(*TracedDelivery)(nil),                // 75: tallymq.v1.TracedDelivery
-	(*ScannedMessage)(nil),                // 76: tallymq.v1.ScannedMessage
-	(*RedeliverMessagesRequest)(nil),      // 77: tallymq.v1.RedeliverMessagesRequest
-	(*RedeliverMessagesReply)(nil),        // 78: tallymq.v1.RedeliverMessagesReply
-	(*DiscardDeadLettersRequest)(nil),     // 79: tallymq.v1.DiscardDeadLettersRequest
-	(*HandledDeadLetters)(nil),            // 80: tallymq.v1.HandledDeadLetters
-	(*DeadLetter)(nil),                    // 81: tallymq.v1.DeadLetter
-	(*BrowseRequest)(nil),                 // 82: tallymq.v1.BrowseRequest
-	(*BrowseReply)(nil),                   // 83: tallymq.v1.BrowseReply
-	(*FindMessagesRequest)(nil),           // 84: tallymq.v1.FindMessagesRequest
-	(*FindMessagesReply)(nil),             // 85: tallymq.v1.FindMessagesReply
-	(*GetMessageRequest)(nil),             // 86: tallymq.v1.GetMessageRequest
-	(*GetMessageReply)(nil),               // 87: tallymq.v1.GetMessageReply
-	(*ListMqttSessionsRequest)(nil),       // 88: tallymq.v1.ListMqttSessionsRequest
-	(*ListMqttSessionsReply)(nil),         // 89: tallymq.v1.ListMqttSessionsReply
-	(*MqttSession)(nil),                   // 90: tallymq.v1.MqttSession
-	(*DeleteMqttSessionRequest)(nil),      // 91: tallymq.v1.DeleteMqttSessionRequest
-	(*DeleteMqttSessionReply)(nil),        // 92: tallymq.v1.DeleteMqttSessionReply
-	(*ListRetainedMessagesRequest)(nil),   // 93: tallymq.v1.ListRetainedMessagesRequest
-	(*ListRetainedMessagesReply)(nil),     // 94: tallymq.v1.ListRetainedMessagesReply
-	(*RetainedMessage)(nil),               // 95: tallymq.v1.RetainedMessage
-	(*DeleteRetainedMessageRequest)(nil),  // 96: tallymq.v1.DeleteRetainedMessageRequest
-	(*DeleteRetainedMessageReply)(nil),    // 97: tallymq.v1.DeleteRetainedMessageReply
-	(*ListUnfinishedMessagesRequest)(nil), // 98: tallymq.v1.ListUnfinishedMessagesRequest
-	(*ListUnfinishedMessagesReply)(nil),   // 99: tallymq.v1.ListUnfinishedMessagesReply
-	(*UnfinishedMessage)(nil),             // 100: tallymq.v1.UnfinishedMessage
-	(*RetryMessagesRequest)(nil),          // 101: tallymq.v1.RetryMessagesRequest
-	(*RetryMessagesReply)(nil),            // 102: tallymq.v1.RetryMessagesReply
-	(*ListDelayedMessagesRequest)(nil),    // 103: tallymq.v1.ListDelayedMessagesRequest
-	(*ListDelayedMessagesReply)(nil),      // 104: tallymq.v1.ListDelayedMessagesReply
-	(*DelayedMessage)(nil),                // 105: tallymq.v1.DelayedMessage
-	(*ListConnectionsRequest)(nil),        // 106: tallymq.v1.ListConnectionsRequest
-	(*ListConnectionsReply)(nil),          // 107: tallymq.v1.ListConnectionsReply
-	(*Connection)(nil),                    // 108: tallymq.v1.Connection
-	(*CloseConnectionsRequest)(nil),       // 109: tallymq.v1.CloseConnectionsRequest
-	(*CloseConnectionsReply)(nil),         // 110: tallymq.v1.CloseConnectionsReply
-	(*TopicSpace)(nil),                    // 111: tallymq.v1.TopicSpace
-	(*EraseDeletedRequest)(nil),           // 112: tallymq.v1.EraseDeletedRequest
-	(*EraseDeletedReply)(nil),             // 113: tallymq.v1.EraseDeletedReply
-	(*NodeErasure)(nil),                   // 114: tallymq.v1.NodeErasure
-	(*ListAuditRecordsRequest)(nil),       // 115: tallymq.v1.ListAuditRecordsRequest
-	(*ListAuditRecordsReply)(nil),         // 116: tallymq.v1.ListAuditRecordsReply
-	(*AuditRecord)(nil),                   // 117: tallymq.v1.AuditRecord
-	(*CancelMessageRequest)(nil),          // 118: tallymq.v1.CancelMessageRequest
-	(*CancelMessageReply)(nil),            // 119: tallymq.v1.CancelMessageReply
-	(*Transaction)(nil),                   // 120: tallymq.v1.Transaction
-	(*TransactionEvent)(nil),              // 121: tallymq.v1.TransactionEvent
-	(*ListTransactionsRequest)(nil),       // 122: tallymq.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),         // 123: tallymq.v1.ListTransactionsReply
-	(*GetTransactionRequest)(nil),         // 124: tallymq.v1.GetTransactionRequest
-	(*GetTransactionReply)(nil),           // 125: tallymq.v1.GetTransactionReply
-	(*CheckTransactionRequest)(nil),       // 126: tallymq.v1.CheckTransactionRequest
-	(*CheckTransactionReply)(nil),         // 127: tallymq.v1.CheckTransactionReply
-	(*DecideTransactionRequest)(nil),      // 128: tallymq.v1.DecideTransactionRequest
-	(*DecideTransactionReply)(nil),        // 129: tallymq.v1.DecideTransactionReply
-	(*Mirror)(nil),                        // 130: tallymq.v1.Mirror
-	(*MirroredTopic)(nil),                 // 131: tallymq.v1.MirroredTopic
-	(*CreateMirrorRequest)(nil),           // 132: tallymq.v1.CreateMirrorRequest
-	(*GetMirrorRequest)(nil),              // 133: tallymq.v1.GetMirrorRequest
-	(*MirrorReply)(nil),                   // 134: tallymq.v1.MirrorReply
-	(*ListMirrorsRequest)(nil),            // 135: tallymq.v1.ListMirrorsRequest
-	(*ListMirrorsReply)(nil),              // 136: tallymq.v1.ListMirrorsReply
-	(*DeleteMirrorRequest)(nil),           // 137: tallymq.v1.DeleteMirrorRequest
-	(*DeleteMirrorReply)(nil),             // 138: tallymq.v1.DeleteMirrorReply
-	(*GetMirrorSourceRequest)(nil),        // 139: tallymq.v1.GetMirrorSourceRequest
-	(*MirrorSource)(nil),                  // 140: tallymq.v1.MirrorSource
-	(*MirrorCheckpoint)(nil),              // 141: tallymq.v1.MirrorCheckpoint
-	(*BrowseForMirrorRequest)(nil),        // 142: tallymq.v1.BrowseForMirrorRequest
-	(*MirrorOrigin)(nil),                  // 143: tallymq.v1.MirrorOrigin
-	(*MirrorCopy)(nil),                    // 144: tallymq.v1.MirrorCopy
-	(*MirrorBatch)(nil),                   // 145: tallymq.v1.MirrorBatch
-	(*MirrorFinished)(nil),                // 146: tallymq.v1.MirrorFinished
-	(*MirrorPage)(nil),                    // 147: tallymq.v1.MirrorPage
-	(*MirrorFilter)(nil),                  // 148: tallymq.v1.MirrorFilter
-	(*Webhook)(nil),                       // 149: tallymq.v1.Webhook
-	(*CreateWebhookRequest)(nil),          // 150: tallymq.v1.CreateWebhookRequest
-	(*UpdateWebhookRequest)(nil),          // 151: tallymq.v1.UpdateWebhookRequest
-	(*GetWebhookRequest)(nil),             // 152: tallymq.v1.GetWebhookRequest
-	(*WebhookReply)(nil),                  // 153: tallymq.v1.WebhookReply
-	(*DeleteWebhookRequest)(nil),          // 154: tallymq.v1.DeleteWebhookRequest
-	(*DeleteWebhookReply)(nil),            // 155: tallymq.v1.DeleteWebhookReply
-	(*ListWebhooksRequest)(nil),           // 156: tallymq.v1.ListWebhooksRequest
-	(*ListWebhooksReply)(nil),             // 157: tallymq.v1.ListWebhooksReply
-	(*Quotas)(nil),                        // 158: tallymq.v1.Quotas
-	(*Account)(nil),                       // 159: tallymq.v1.Account
-	(*CreateTenantRequest)(nil),           // 160: tallymq.v1.CreateTenantRequest
-	(*CreateTenantReply)(nil),             // 161: tallymq.v1.CreateTenantReply
-	(*UpdateTenantRequest)(nil),           // 162: tallymq.v1.UpdateTenantRequest
-	(*UpdateTenantReply)(nil),             // 163: tallymq.v1.UpdateTenantReply
-	(*DeleteTenantRequest)(nil),           // 164: tallymq.v1.DeleteTenantRequest
-	(*DeleteTenantReply)(nil),             // 165: tallymq.v1.DeleteTenantReply
-	(*ListTenantsRequest)(nil),            // 166: tallymq.v1.ListTenantsRequest
-	(*ListTenantsReply)(nil),              // 167: tallymq.v1.ListTenantsReply
-	(*GetTenantRequest)(nil),              // 168: tallymq.v1.GetTenantRequest
-	(*GetTenantReply)(nil),                // 169: tallymq.v1.GetTenantReply
-	(*UpdateUserQuotasRequest)(nil),       // 170: tallymq.v1.UpdateUserQuotasRequest
-	(*UpdateUserQuotasReply)(nil),         // 171: tallymq.v1.UpdateUserQuotasReply
-	(*GetUserQuotasRequest)(nil),          // 172: tallymq.v1.GetUserQuotasRequest
-	(*GetUserQuotasReply)(nil),            // 173: tallymq.v1.GetUserQuotasReply
-	(*GetClusterStatusRequest)(nil),       // 174: tallymq.v1.GetClusterStatusRequest
-	(*GetClusterStatusReply)(nil),         // 175: tallymq.v1.GetClusterStatusReply
-	(*NodeStatus)(nil),                    // 176: tallymq.v1.NodeStatus
-	(*ShardStatus)(nil),                   // 177: tallymq.v1.ShardStatus
-	(*ListNodesRequest)(nil),              // 178: tallymq.v1.ListNodesRequest
-	(*ListNodesReply)(nil),                // 179: tallymq.v1.ListNodesReply
-	(*GetNodeRequest)(nil),                // 180: tallymq.v1.GetNodeRequest
-	(*GetNodeReply)(nil),                  // 181: tallymq.v1.GetNodeReply
-	(*NodeReport)(nil),                    // 182: tallymq.v1.NodeReport
-	(*DatabaseConflict)(nil),              // 183: tallymq.v1.DatabaseConflict
-	(*UnreadTopic)(nil),                   // 184: tallymq.v1.UnreadTopic
-	(*ExpiringCredential)(nil),            // 185: tallymq.v1.ExpiringCredential
-	(*UpgradeStatus)(nil),                 // 186: tallymq.v1.UpgradeStatus
-	(*NodeLoad)(nil),                      // 187: tallymq.v1.NodeLoad
-	(*BusyTopic)(nil),                     // 188: tallymq.v1.BusyTopic
-	(*NodeSetup)(nil),                     // 189: tallymq.v1.NodeSetup
-	(*NodeZone)(nil),                      // 190: tallymq.v1.NodeZone
-	(*DiskStatus)(nil),                    // 191: tallymq.v1.DiskStatus
-	(*StalledReplica)(nil),                // 192: tallymq.v1.StalledReplica
-	(*BlockedKey)(nil),                    // 193: tallymq.v1.BlockedKey
-	(*StalledConsumers)(nil),              // 194: tallymq.v1.StalledConsumers
-	(*StalledGroup)(nil),                  // 195: tallymq.v1.StalledGroup
-	(*UnprotectedGroup)(nil),              // 196: tallymq.v1.UnprotectedGroup
-	(*GetHistoryRequest)(nil),             // 197: tallymq.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),               // 198: tallymq.v1.GetHistoryReply
-	(*HistorySample)(nil),                 // 199: tallymq.v1.HistorySample
-	(*GetFlowsRequest)(nil),               // 200: tallymq.v1.GetFlowsRequest
-	(*GetFlowsReply)(nil),                 // 201: tallymq.v1.GetFlowsReply
-	(*ProducerFlow)(nil),                  // 202: tallymq.v1.ProducerFlow
-	(*ConsumerFlow)(nil),                  // 203: tallymq.v1.ConsumerFlow
-	(*GatewayStatus)(nil),                 // 204: tallymq.v1.GatewayStatus
-	(*GroupLag)(nil),                      // 205: tallymq.v1.GroupLag
-	(*DeadLetterCounts)(nil),              // 206: tallymq.v1.DeadLetterCounts
-	(*DeadLetterCount)(nil),               // 207: tallymq.v1.DeadLetterCount
-	(*CertificateStatus)(nil),             // 208: tallymq.v1.CertificateStatus
-	(*ListShardsRequest)(nil),             // 209: tallymq.v1.ListShardsRequest
-	(*ListShardsReply)(nil),               // 210: tallymq.v1.ListShardsReply
-	(*BeginBackupRequest)(nil),            // 211: tallymq.v1.BeginBackupRequest
-	(*BeginBackupReply)(nil),              // 212: tallymq.v1.BeginBackupReply
-	(*BackupShard)(nil),                   // 213: tallymq.v1.BackupShard
-	(*ConfirmBackupRequest)(nil),          // 214: tallymq.v1.ConfirmBackupRequest
-	(*ConfirmBackupReply)(nil),            // 215: tallymq.v1.ConfirmBackupReply
-	(*GetBackupPageRequest)(nil),          // 216: tallymq.v1.GetBackupPageRequest
-	(*GetBackupPageReply)(nil),            // 217: tallymq.v1.GetBackupPageReply
-	(*EndBackupRequest)(nil),              // 218: tallymq.v1.EndBackupRequest
-	(*EndBackupReply)(nil),                // 219: tallymq.v1.EndBackupReply
-	(*GetShardRequest)(nil),               // 220: tallymq.v1.GetShardRequest
-	(*GetShardReply)(nil),                 // 221: tallymq.v1.GetShardReply
-	(*ShardReport)(nil),                   // 222: tallymq.v1.ShardReport
-	(*PeerCopy)(nil),                      // 223: tallymq.v1.PeerCopy
-	(*Operation)(nil),                     // 224: tallymq.v1.Operation
-	(*PlanStep)(nil),                      // 225: tallymq.v1.PlanStep
-	(*AddNodeRequest)(nil),                // 226: tallymq.v1.AddNodeRequest
-	(*AddNodeReply)(nil),                  // 227: tallymq.v1.AddNodeReply
-	(*RemoveNodeRequest)(nil),             // 228: tallymq.v1.RemoveNodeRequest
-	(*RemoveNodeReply)(nil),               // 229: tallymq.v1.RemoveNodeReply
-	(*ReplaceNodeRequest)(nil),            // 230: tallymq.v1.ReplaceNodeRequest
-	(*ReplaceNodeReply)(nil),              // 231: tallymq.v1.ReplaceNodeReply
-	(*TransferShardRequest)(nil),          // 232: tallymq.v1.TransferShardRequest
-	(*TransferShardReply)(nil),            // 233: tallymq.v1.TransferShardReply
-	(*SyncShardTimeRequest)(nil),          // 234: tallymq.v1.SyncShardTimeRequest
-	(*SyncShardTimeReply)(nil),            // 235: tallymq.v1.SyncShardTimeReply
-	(*ResizeClusterRequest)(nil),          // 236: tallymq.v1.ResizeClusterRequest
-	(*ResizeClusterReply)(nil),            // 237: tallymq.v1.ResizeClusterReply
-	(*SetZonesRequest)(nil),               // 238: tallymq.v1.SetZonesRequest
-	(*SetZonesReply)(nil),                 // 239: tallymq.v1.SetZonesReply
-	(*FinishUpgradeRequest)(nil),          // 240: tallymq.v1.FinishUpgradeRequest
-	(*FinishUpgradeReply)(nil),            // 241: tallymq.v1.FinishUpgradeReply
-	(*DrainNodeRequest)(nil),              // 242: tallymq.v1.DrainNodeRequest
-	(*DrainNodeReply)(nil),                // 243: tallymq.v1.DrainNodeReply
-	(*UndrainNodeRequest)(nil),            // 244: tallymq.v1.UndrainNodeRequest
-	(*UndrainNodeReply)(nil),              // 245: tallymq.v1.UndrainNodeReply
-	(*ListOperationsRequest)(nil),         // 246: tallymq.v1.ListOperationsRequest
-	(*ListOperationsReply)(nil),           // 247: tallymq.v1.ListOperationsReply
-	(*GetOperationRequest)(nil),           // 248: tallymq.v1.GetOperationRequest
-	(*GetOperationReply)(nil),             // 249: tallymq.v1.GetOperationReply
-	(*CancelOperationRequest)(nil),        // 250: tallymq.v1.CancelOperationRequest
-	(*CancelOperationReply)(nil),          // 251: tallymq.v1.CancelOperationReply
-	(*GetAuthorityRequest)(nil),           // 252: tallymq.v1.GetAuthorityRequest
-	(*GetAuthorityReply)(nil),             // 253: tallymq.v1.GetAuthorityReply
-	(*JoinRequest)(nil),                   // 254: tallymq.v1.JoinRequest
-	(*JoinReply)(nil),                     // 255: tallymq.v1.JoinReply
-	(*Setting)(nil),                       // 256: tallymq.v1.Setting
-	(*Grant)(nil),                         // 257: tallymq.v1.Grant
-	(*UserKey)(nil),                       // 258: tallymq.v1.UserKey
-	(*User)(nil),                          // 259: tallymq.v1.User
-	(*UserReply)(nil),                     // 260: tallymq.v1.UserReply
-	(*CreateUserRequest)(nil),             // 261: tallymq.v1.CreateUserRequest
-	(*AddUserKeyRequest)(nil),             // 262: tallymq.v1.AddUserKeyRequest
-	(*DeleteUserKeyRequest)(nil),          // 263: tallymq.v1.DeleteUserKeyRequest
-	(*DeleteUserRequest)(nil),             // 264: tallymq.v1.DeleteUserRequest
-	(*DeleteUserReply)(nil),               // 265: tallymq.v1.DeleteUserReply
-	(*SuspendUserRequest)(nil),            // 266: tallymq.v1.SuspendUserRequest
-	(*ResumeUserRequest)(nil),             // 267: tallymq.v1.ResumeUserRequest
-	(*UpdateDefaultQuotasRequest)(nil),    // 268: tallymq.v1.UpdateDefaultQuotasRequest
-	(*GetDefaultQuotasRequest)(nil),       // 269: tallymq.v1.GetDefaultQuotasRequest
-	(*DefaultQuotasReply)(nil),            // 270: tallymq.v1.DefaultQuotasReply
-	(*GetUserRequest)(nil),                // 271: tallymq.v1.GetUserRequest
-	(*ListUsersRequest)(nil),              // 272: tallymq.v1.ListUsersRequest
-	(*ListUsersReply)(nil),                // 273: tallymq.v1.ListUsersReply
-	(*AddGrantsRequest)(nil),              // 274: tallymq.v1.AddGrantsRequest
-	(*RemoveGrantsRequest)(nil),           // 275: tallymq.v1.RemoveGrantsRequest
-	(*SetAuthModeRequest)(nil),            // 276: tallymq.v1.SetAuthModeRequest
-	(*SetAuthModeReply)(nil),              // 277: tallymq.v1.SetAuthModeReply
-	(*GetAuthStatusRequest)(nil),          // 278: tallymq.v1.GetAuthStatusRequest
-	(*GetAuthStatusReply)(nil),            // 279: tallymq.v1.GetAuthStatusReply
-	(*GetPermissionRequest)(nil),          // 280: tallymq.v1.GetPermissionRequest
-	(*GetPermissionReply)(nil),            // 281: tallymq.v1.GetPermissionReply
-	(*HandlerConflict)(nil),               // 282: tallymq.v1.HandlerConflict
-	(*Record)(nil),                        // 283: tallymq.v1.Record
-	(*Delivery)(nil),                      // 284: tallymq.v1.Delivery
-	(*Handle)(nil),                        // 285: tallymq.v1.Handle
+	(*MoveGroupRequest)(nil),              // 58: tallymq.v1.MoveGroupRequest
+	(*MoveGroupReply)(nil),                // 59: tallymq.v1.MoveGroupReply
+	(*StartGroupRequest)(nil),             // 60: tallymq.v1.StartGroupRequest
+	(*StartGroupReply)(nil),               // 61: tallymq.v1.StartGroupReply
+	(*ListDeadLettersRequest)(nil),        // 62: tallymq.v1.ListDeadLettersRequest
+	(*ListDeadLettersReply)(nil),          // 63: tallymq.v1.ListDeadLettersReply
+	(*DeleteDeadLettersRequest)(nil),      // 64: tallymq.v1.DeleteDeadLettersRequest
+	(*DeleteDeadLettersReply)(nil),        // 65: tallymq.v1.DeleteDeadLettersReply
+	(*BrowseDeadLettersRequest)(nil),      // 66: tallymq.v1.BrowseDeadLettersRequest
+	(*BrowseDeadLettersReply)(nil),        // 67: tallymq.v1.BrowseDeadLettersReply
+	(*RedriveDeadLettersRequest)(nil),     // 68: tallymq.v1.RedriveDeadLettersRequest
+	(*RedriveUnlessOvertakenRequest)(nil), // 69: tallymq.v1.RedriveUnlessOvertakenRequest
+	(*ScanGroupRequest)(nil),              // 70: tallymq.v1.ScanGroupRequest
+	(*ScanGroupReply)(nil),                // 71: tallymq.v1.ScanGroupReply
+	(*TraceTransactionsRequest)(nil),      // 72: tallymq.v1.TraceTransactionsRequest
+	(*TraceQueueRequest)(nil),             // 73: tallymq.v1.TraceQueueRequest
+	(*TopicQueue)(nil),                    // 74: tallymq.v1.TopicQueue
+	(*TraceReply)(nil),                    // 75: tallymq.v1.TraceReply
+	(*TracedMessage)(nil),                 // 76: tallymq.v1.TracedMessage
+	(*TracedDelivery)(nil),                // 77: tallymq.v1.TracedDelivery
+	(*ScannedMessage)(nil),                // 78: tallymq.v1.ScannedMessage
+	(*RedeliverMessagesRequest)(nil),      // 79: tallymq.v1.RedeliverMessagesRequest
+	(*RedeliverMessagesReply)(nil),        // 80: tallymq.v1.RedeliverMessagesReply
+	(*DiscardDeadLettersRequest)(nil),     // 81: tallymq.v1.DiscardDeadLettersRequest
+	(*HandledDeadLetters)(nil),            // 82: tallymq.v1.HandledDeadLetters
+	(*DeadLetter)(nil),                    // 83: tallymq.v1.DeadLetter
+	(*BrowseRequest)(nil),                 // 84: tallymq.v1.BrowseRequest
+	(*BrowseReply)(nil),                   // 85: tallymq.v1.BrowseReply
+	(*FindMessagesRequest)(nil),           // 86: tallymq.v1.FindMessagesRequest
+	(*FindMessagesReply)(nil),             // 87: tallymq.v1.FindMessagesReply
+	(*GetMessageRequest)(nil),             // 88: tallymq.v1.GetMessageRequest
+	(*GetMessageReply)(nil),               // 89: tallymq.v1.GetMessageReply
+	(*ListMqttSessionsRequest)(nil),       // 90: tallymq.v1.ListMqttSessionsRequest
+	(*ListMqttSessionsReply)(nil),         // 91: tallymq.v1.ListMqttSessionsReply
+	(*MqttSession)(nil),                   // 92: tallymq.v1.MqttSession
+	(*DeleteMqttSessionRequest)(nil),      // 93: tallymq.v1.DeleteMqttSessionRequest
+	(*DeleteMqttSessionReply)(nil),        // 94: tallymq.v1.DeleteMqttSessionReply
+	(*ListRetainedMessagesRequest)(nil),   // 95: tallymq.v1.ListRetainedMessagesRequest
+	(*ListRetainedMessagesReply)(nil),     // 96: tallymq.v1.ListRetainedMessagesReply
+	(*RetainedMessage)(nil),               // 97: tallymq.v1.RetainedMessage
+	(*DeleteRetainedMessageRequest)(nil),  // 98: tallymq.v1.DeleteRetainedMessageRequest
+	(*DeleteRetainedMessageReply)(nil),    // 99: tallymq.v1.DeleteRetainedMessageReply
+	(*ListUnfinishedMessagesRequest)(nil), // 100: tallymq.v1.ListUnfinishedMessagesRequest
+	(*ListUnfinishedMessagesReply)(nil),   // 101: tallymq.v1.ListUnfinishedMessagesReply
+	(*UnfinishedMessage)(nil),             // 102: tallymq.v1.UnfinishedMessage
+	(*RetryMessagesRequest)(nil),          // 103: tallymq.v1.RetryMessagesRequest
+	(*RetryMessagesReply)(nil),            // 104: tallymq.v1.RetryMessagesReply
+	(*ListDelayedMessagesRequest)(nil),    // 105: tallymq.v1.ListDelayedMessagesRequest
+	(*ListDelayedMessagesReply)(nil),      // 106: tallymq.v1.ListDelayedMessagesReply
+	(*DelayedMessage)(nil),                // 107: tallymq.v1.DelayedMessage
+	(*ListConnectionsRequest)(nil),        // 108: tallymq.v1.ListConnectionsRequest
+	(*ListConnectionsReply)(nil),          // 109: tallymq.v1.ListConnectionsReply
+	(*Connection)(nil),                    // 110: tallymq.v1.Connection
+	(*CloseConnectionsRequest)(nil),       // 111: tallymq.v1.CloseConnectionsRequest
+	(*CloseConnectionsReply)(nil),         // 112: tallymq.v1.CloseConnectionsReply
+	(*TopicSpace)(nil),                    // 113: tallymq.v1.TopicSpace
+	(*EraseDeletedRequest)(nil),           // 114: tallymq.v1.EraseDeletedRequest
+	(*EraseDeletedReply)(nil),             // 115: tallymq.v1.EraseDeletedReply
+	(*NodeErasure)(nil),                   // 116: tallymq.v1.NodeErasure
+	(*ListAuditRecordsRequest)(nil),       // 117: tallymq.v1.ListAuditRecordsRequest
+	(*ListAuditRecordsReply)(nil),         // 118: tallymq.v1.ListAuditRecordsReply
+	(*AuditRecord)(nil),                   // 119: tallymq.v1.AuditRecord
+	(*CancelMessageRequest)(nil),          // 120: tallymq.v1.CancelMessageRequest
+	(*CancelMessageReply)(nil),            // 121: tallymq.v1.CancelMessageReply
+	(*Transaction)(nil),                   // 122: tallymq.v1.Transaction
+	(*TransactionEvent)(nil),              // 123: tallymq.v1.TransactionEvent
+	(*ListTransactionsRequest)(nil),       // 124: tallymq.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),         // 125: tallymq.v1.ListTransactionsReply
+	(*GetTransactionRequest)(nil),         // 126: tallymq.v1.GetTransactionRequest
+	(*GetTransactionReply)(nil),           // 127: tallymq.v1.GetTransactionReply
+	(*CheckTransactionRequest)(nil),       // 128: tallymq.v1.CheckTransactionRequest
+	(*CheckTransactionReply)(nil),         // 129: tallymq.v1.CheckTransactionReply
+	(*DecideTransactionRequest)(nil),      // 130: tallymq.v1.DecideTransactionRequest
+	(*DecideTransactionReply)(nil),        // 131: tallymq.v1.DecideTransactionReply
+	(*Mirror)(nil),                        // 132: tallymq.v1.Mirror
+	(*MirroredTopic)(nil),                 // 133: tallymq.v1.MirroredTopic
+	(*CreateMirrorRequest)(nil),           // 134: tallymq.v1.CreateMirrorRequest
+	(*GetMirrorRequest)(nil),              // 135: tallymq.v1.GetMirrorRequest
+	(*MirrorReply)(nil),                   // 136: tallymq.v1.MirrorReply
+	(*ListMirrorsRequest)(nil),            // 137: tallymq.v1.ListMirrorsRequest
+	(*ListMirrorsReply)(nil),              // 138: tallymq.v1.ListMirrorsReply
+	(*DeleteMirrorRequest)(nil),           // 139: tallymq.v1.DeleteMirrorRequest
+	(*DeleteMirrorReply)(nil),             // 140: tallymq.v1.DeleteMirrorReply
+	(*GetMirrorSourceRequest)(nil),        // 141: tallymq.v1.GetMirrorSourceRequest
+	(*MirrorSource)(nil),                  // 142: tallymq.v1.MirrorSource
+	(*MirrorCheckpoint)(nil),              // 143: tallymq.v1.MirrorCheckpoint
+	(*BrowseForMirrorRequest)(nil),        // 144: tallymq.v1.BrowseForMirrorRequest
+	(*MirrorOrigin)(nil),                  // 145: tallymq.v1.MirrorOrigin
+	(*MirrorCopy)(nil),                    // 146: tallymq.v1.MirrorCopy
+	(*MirrorBatch)(nil),                   // 147: tallymq.v1.MirrorBatch
+	(*MirrorFinished)(nil),                // 148: tallymq.v1.MirrorFinished
+	(*MirrorPage)(nil),                    // 149: tallymq.v1.MirrorPage
+	(*MirrorFilter)(nil),                  // 150: tallymq.v1.MirrorFilter
+	(*Webhook)(nil),                       // 151: tallymq.v1.Webhook
+	(*CreateWebhookRequest)(nil),          // 152: tallymq.v1.CreateWebhookRequest
+	(*UpdateWebhookRequest)(nil),          // 153: tallymq.v1.UpdateWebhookRequest
+	(*GetWebhookRequest)(nil),             // 154: tallymq.v1.GetWebhookRequest
+	(*WebhookReply)(nil),                  // 155: tallymq.v1.WebhookReply
+	(*DeleteWebhookRequest)(nil),          // 156: tallymq.v1.DeleteWebhookRequest
+	(*DeleteWebhookReply)(nil),            // 157: tallymq.v1.DeleteWebhookReply
+	(*ListWebhooksRequest)(nil),           // 158: tallymq.v1.ListWebhooksRequest
+	(*ListWebhooksReply)(nil),             // 159: tallymq.v1.ListWebhooksReply
+	(*Quotas)(nil),                        // 160: tallymq.v1.Quotas
+	(*Account)(nil),                       // 161: tallymq.v1.Account
+	(*CreateTenantRequest)(nil),           // 162: tallymq.v1.CreateTenantRequest
+	(*CreateTenantReply)(nil),             // 163: tallymq.v1.CreateTenantReply
+	(*UpdateTenantRequest)(nil),           // 164: tallymq.v1.UpdateTenantRequest
+	(*UpdateTenantReply)(nil),             // 165: tallymq.v1.UpdateTenantReply
+	(*DeleteTenantRequest)(nil),           // 166: tallymq.v1.DeleteTenantRequest
+	(*DeleteTenantReply)(nil),             // 167: tallymq.v1.DeleteTenantReply
+	(*ListTenantsRequest)(nil),            // 168: tallymq.v1.ListTenantsRequest
+	(*ListTenantsReply)(nil),              // 169: tallymq.v1.ListTenantsReply
+	(*GetTenantRequest)(nil),              // 170: tallymq.v1.GetTenantRequest
+	(*GetTenantReply)(nil),                // 171: tallymq.v1.GetTenantReply
+	(*UpdateUserQuotasRequest)(nil),       // 172: tallymq.v1.UpdateUserQuotasRequest
+	(*UpdateUserQuotasReply)(nil),         // 173: tallymq.v1.UpdateUserQuotasReply
+	(*GetUserQuotasRequest)(nil),          // 174: tallymq.v1.GetUserQuotasRequest
+	(*GetUserQuotasReply)(nil),            // 175: tallymq.v1.GetUserQuotasReply
+	(*GetClusterStatusRequest)(nil),       // 176: tallymq.v1.GetClusterStatusRequest
+	(*GetClusterStatusReply)(nil),         // 177: tallymq.v1.GetClusterStatusReply
+	(*NodeStatus)(nil),                    // 178: tallymq.v1.NodeStatus
+	(*ShardStatus)(nil),                   // 179: tallymq.v1.ShardStatus
+	(*ListNodesRequest)(nil),              // 180: tallymq.v1.ListNodesRequest
+	(*ListNodesReply)(nil),                // 181: tallymq.v1.ListNodesReply
+	(*GetNodeRequest)(nil),                // 182: tallymq.v1.GetNodeRequest
+	(*GetNodeReply)(nil),                  // 183: tallymq.v1.GetNodeReply
+	(*NodeReport)(nil),                    // 184: tallymq.v1.NodeReport
+	(*DatabaseConflict)(nil),              // 185: tallymq.v1.DatabaseConflict
+	(*UnreadTopic)(nil),                   // 186: tallymq.v1.UnreadTopic
+	(*ExpiringCredential)(nil),            // 187: tallymq.v1.ExpiringCredential
+	(*UpgradeStatus)(nil),                 // 188: tallymq.v1.UpgradeStatus
+	(*NodeLoad)(nil),                      // 189: tallymq.v1.NodeLoad
+	(*BusyTopic)(nil),                     // 190: tallymq.v1.BusyTopic
+	(*NodeSetup)(nil),                     // 191: tallymq.v1.NodeSetup
+	(*NodeZone)(nil),                      // 192: tallymq.v1.NodeZone
+	(*DiskStatus)(nil),                    // 193: tallymq.v1.DiskStatus
+	(*StalledReplica)(nil),                // 194: tallymq.v1.StalledReplica
+	(*BlockedKey)(nil),                    // 195: tallymq.v1.BlockedKey
+	(*StalledConsumers)(nil),              // 196: tallymq.v1.StalledConsumers
+	(*StalledGroup)(nil),                  // 197: tallymq.v1.StalledGroup
+	(*UnprotectedGroup)(nil),              // 198: tallymq.v1.UnprotectedGroup
+	(*GetHistoryRequest)(nil),             // 199: tallymq.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),               // 200: tallymq.v1.GetHistoryReply
+	(*HistorySample)(nil),                 // 201: tallymq.v1.HistorySample
+	(*GetFlowsRequest)(nil),               // 202: tallymq.v1.GetFlowsRequest
+	(*GetFlowsReply)(nil),                 // 203: tallymq.v1.GetFlowsReply
+	(*ProducerFlow)(nil),                  // 204: tallymq.v1.ProducerFlow
+	(*ConsumerFlow)(nil),                  // 205: tallymq.v1.ConsumerFlow
+	(*GatewayStatus)(nil),                 // 206: tallymq.v1.GatewayStatus
+	(*GroupLag)(nil),                      // 207: tallymq.v1.GroupLag
+	(*DeadLetterCounts)(nil),              // 208: tallymq.v1.DeadLetterCounts
+	(*DeadLetterCount)(nil),               // 209: tallymq.v1.DeadLetterCount
+	(*CertificateStatus)(nil),             // 210: tallymq.v1.CertificateStatus
+	(*ListShardsRequest)(nil),             // 211: tallymq.v1.ListShardsRequest
+	(*ListShardsReply)(nil),               // 212: tallymq.v1.ListShardsReply
+	(*BeginBackupRequest)(nil),            // 213: tallymq.v1.BeginBackupRequest
+	(*BeginBackupReply)(nil),              // 214: tallymq.v1.BeginBackupReply
+	(*BackupShard)(nil),                   // 215: tallymq.v1.BackupShard
+	(*ConfirmBackupRequest)(nil),          // 216: tallymq.v1.ConfirmBackupRequest
+	(*ConfirmBackupReply)(nil),            // 217: tallymq.v1.ConfirmBackupReply
+	(*GetBackupPageRequest)(nil),          // 218: tallymq.v1.GetBackupPageRequest
+	(*GetBackupPageReply)(nil),            // 219: tallymq.v1.GetBackupPageReply
+	(*EndBackupRequest)(nil),              // 220: tallymq.v1.EndBackupRequest
+	(*EndBackupReply)(nil),                // 221: tallymq.v1.EndBackupReply
+	(*GetShardRequest)(nil),               // 222: tallymq.v1.GetShardRequest
+	(*GetShardReply)(nil),                 // 223: tallymq.v1.GetShardReply
+	(*ShardReport)(nil),                   // 224: tallymq.v1.ShardReport
+	(*PeerCopy)(nil),                      // 225: tallymq.v1.PeerCopy
+	(*Operation)(nil),                     // 226: tallymq.v1.Operation
+	(*PlanStep)(nil),                      // 227: tallymq.v1.PlanStep
+	(*AddNodeRequest)(nil),                // 228: tallymq.v1.AddNodeRequest
+	(*AddNodeReply)(nil),                  // 229: tallymq.v1.AddNodeReply
+	(*RemoveNodeRequest)(nil),             // 230: tallymq.v1.RemoveNodeRequest
+	(*RemoveNodeReply)(nil),               // 231: tallymq.v1.RemoveNodeReply
+	(*ReplaceNodeRequest)(nil),            // 232: tallymq.v1.ReplaceNodeRequest
+	(*ReplaceNodeReply)(nil),              // 233: tallymq.v1.ReplaceNodeReply
+	(*TransferShardRequest)(nil),          // 234: tallymq.v1.TransferShardRequest
+	(*TransferShardReply)(nil),            // 235: tallymq.v1.TransferShardReply
+	(*SyncShardTimeRequest)(nil),          // 236: tallymq.v1.SyncShardTimeRequest
+	(*SyncShardTimeReply)(nil),            // 237: tallymq.v1.SyncShardTimeReply
+	(*ResizeClusterRequest)(nil),          // 238: tallymq.v1.ResizeClusterRequest
+	(*ResizeClusterReply)(nil),            // 239: tallymq.v1.ResizeClusterReply
+	(*SetZonesRequest)(nil),               // 240: tallymq.v1.SetZonesRequest
+	(*SetZonesReply)(nil),                 // 241: tallymq.v1.SetZonesReply
+	(*FinishUpgradeRequest)(nil),          // 242: tallymq.v1.FinishUpgradeRequest
+	(*FinishUpgradeReply)(nil),            // 243: tallymq.v1.FinishUpgradeReply
+	(*DrainNodeRequest)(nil),              // 244: tallymq.v1.DrainNodeRequest
+	(*DrainNodeReply)(nil),                // 245: tallymq.v1.DrainNodeReply
+	(*UndrainNodeRequest)(nil),            // 246: tallymq.v1.UndrainNodeRequest
+	(*UndrainNodeReply)(nil),              // 247: tallymq.v1.UndrainNodeReply
+	(*ListOperationsRequest)(nil),         // 248: tallymq.v1.ListOperationsRequest
+	(*ListOperationsReply)(nil),           // 249: tallymq.v1.ListOperationsReply
+	(*GetOperationRequest)(nil),           // 250: tallymq.v1.GetOperationRequest
+	(*GetOperationReply)(nil),             // 251: tallymq.v1.GetOperationReply
+	(*CancelOperationRequest)(nil),        // 252: tallymq.v1.CancelOperationRequest
+	(*CancelOperationReply)(nil),          // 253: tallymq.v1.CancelOperationReply
+	(*GetAuthorityRequest)(nil),           // 254: tallymq.v1.GetAuthorityRequest
+	(*GetAuthorityReply)(nil),             // 255: tallymq.v1.GetAuthorityReply
+	(*JoinRequest)(nil),                   // 256: tallymq.v1.JoinRequest
+	(*JoinReply)(nil),                     // 257: tallymq.v1.JoinReply
+	(*Setting)(nil),                       // 258: tallymq.v1.Setting
+	(*Grant)(nil),                         // 259: tallymq.v1.Grant
+	(*UserKey)(nil),                       // 260: tallymq.v1.UserKey
+	(*User)(nil),                          // 261: tallymq.v1.User
+	(*UserReply)(nil),                     // 262: tallymq.v1.UserReply
+	(*CreateUserRequest)(nil),             // 263: tallymq.v1.CreateUserRequest
+	(*AddUserKeyRequest)(nil),             // 264: tallymq.v1.AddUserKeyRequest
+	(*DeleteUserKeyRequest)(nil),          // 265: tallymq.v1.DeleteUserKeyRequest
+	(*DeleteUserRequest)(nil),             // 266: tallymq.v1.DeleteUserRequest
+	(*DeleteUserReply)(nil),               // 267: tallymq.v1.DeleteUserReply
+	(*SuspendUserRequest)(nil),            // 268: tallymq.v1.SuspendUserRequest
+	(*ResumeUserRequest)(nil),             // 269: tallymq.v1.ResumeUserRequest
+	(*UpdateDefaultQuotasRequest)(nil),    // 270: tallymq.v1.UpdateDefaultQuotasRequest
+	(*GetDefaultQuotasRequest)(nil),       // 271: tallymq.v1.GetDefaultQuotasRequest
+	(*DefaultQuotasReply)(nil),            // 272: tallymq.v1.DefaultQuotasReply
+	(*GetUserRequest)(nil),                // 273: tallymq.v1.GetUserRequest
+	(*ListUsersRequest)(nil),              // 274: tallymq.v1.ListUsersRequest
+	(*ListUsersReply)(nil),                // 275: tallymq.v1.ListUsersReply
+	(*AddGrantsRequest)(nil),              // 276: tallymq.v1.AddGrantsRequest
+	(*RemoveGrantsRequest)(nil),           // 277: tallymq.v1.RemoveGrantsRequest
+	(*SetAuthModeRequest)(nil),            // 278: tallymq.v1.SetAuthModeRequest
+	(*SetAuthModeReply)(nil),              // 279: tallymq.v1.SetAuthModeReply
+	(*GetAuthStatusRequest)(nil),          // 280: tallymq.v1.GetAuthStatusRequest
+	(*GetAuthStatusReply)(nil),            // 281: tallymq.v1.GetAuthStatusReply
+	(*GetPermissionRequest)(nil),          // 282: tallymq.v1.GetPermissionRequest
+	(*GetPermissionReply)(nil),            // 283: tallymq.v1.GetPermissionReply
+	(*HandlerConflict)(nil),               // 284: tallymq.v1.HandlerConflict
+	(*Record)(nil),                        // 285: tallymq.v1.Record
+	(*Delivery)(nil),                      // 286: tallymq.v1.Delivery
+	(*Handle)(nil),                        // 287: tallymq.v1.Handle
 }
 var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	1,   // 0: tallymq.v1.TopicSettings.order:type_name -> tallymq.v1.TopicOrder
@@ -22607,8 +22718,8 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	39,  // 18: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
 	40,  // 19: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
 	48,  // 20: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
-	205, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
-	282, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	207, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
+	284, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
 	37,  // 23: tallymq.v1.Group.read_topics:type_name -> tallymq.v1.ReadTopics
 	35,  // 24: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
 	39,  // 25: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
@@ -22624,132 +22735,132 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	49,  // 35: tallymq.v1.ResetGroupReply.queues:type_name -> tallymq.v1.QueueReset
 	36,  // 36: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
 	36,  // 37: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
-	81,  // 38: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	81,  // 39: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	76,  // 40: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
-	72,  // 41: tallymq.v1.TraceQueueRequest.further_queues:type_name -> tallymq.v1.TopicQueue
-	74,  // 42: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
-	73,  // 43: tallymq.v1.TraceReply.further_replies:type_name -> tallymq.v1.TraceReply
+	83,  // 38: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	83,  // 39: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	78,  // 40: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
+	74,  // 41: tallymq.v1.TraceQueueRequest.further_queues:type_name -> tallymq.v1.TopicQueue
+	76,  // 42: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
+	75,  // 43: tallymq.v1.TraceReply.further_replies:type_name -> tallymq.v1.TraceReply
 	6,   // 44: tallymq.v1.TracedMessage.state:type_name -> tallymq.v1.MessageState
-	75,  // 45: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
+	77,  // 45: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
 	7,   // 46: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
 	5,   // 47: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
-	283, // 48: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
+	285, // 48: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
 	8,   // 49: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
-	284, // 50: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	284, // 51: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
-	120, // 52: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	283, // 53: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
-	90,  // 54: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
-	95,  // 55: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
-	100, // 56: tallymq.v1.ListUnfinishedMessagesReply.messages:type_name -> tallymq.v1.UnfinishedMessage
+	286, // 50: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	286, // 51: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
+	122, // 52: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	285, // 53: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	92,  // 54: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
+	97,  // 55: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
+	102, // 56: tallymq.v1.ListUnfinishedMessagesReply.messages:type_name -> tallymq.v1.UnfinishedMessage
 	9,   // 57: tallymq.v1.UnfinishedMessage.state:type_name -> tallymq.v1.UnfinishedState
-	105, // 58: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
-	108, // 59: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
-	114, // 60: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
-	117, // 61: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
-	285, // 62: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	107, // 58: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
+	110, // 59: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
+	116, // 60: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
+	119, // 61: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
+	287, // 62: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
 	10,  // 63: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
 	11,  // 64: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	120, // 65: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	120, // 66: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	121, // 67: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	120, // 68: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	131, // 69: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
-	130, // 70: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
-	130, // 71: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
-	141, // 72: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	143, // 73: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
-	144, // 74: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
-	141, // 75: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	140, // 76: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
-	141, // 77: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	145, // 78: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
-	146, // 79: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
-	148, // 80: tallymq.v1.MirrorPage.filters:type_name -> tallymq.v1.MirrorFilter
-	149, // 81: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
-	149, // 82: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
-	158, // 83: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
-	158, // 84: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
-	158, // 85: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	159, // 86: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
-	158, // 87: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	159, // 88: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
-	159, // 89: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
-	159, // 90: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
-	159, // 91: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
-	158, // 92: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	159, // 93: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
-	159, // 94: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
-	176, // 95: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	177, // 96: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	122, // 65: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	122, // 66: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	123, // 67: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	122, // 68: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	133, // 69: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
+	132, // 70: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
+	132, // 71: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
+	143, // 72: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	145, // 73: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
+	146, // 74: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
+	143, // 75: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	142, // 76: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
+	143, // 77: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	147, // 78: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
+	148, // 79: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
+	150, // 80: tallymq.v1.MirrorPage.filters:type_name -> tallymq.v1.MirrorFilter
+	151, // 81: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
+	151, // 82: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
+	160, // 83: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
+	160, // 84: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
+	160, // 85: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	161, // 86: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
+	160, // 87: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	161, // 88: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
+	161, // 89: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
+	161, // 90: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
+	161, // 91: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
+	160, // 92: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	161, // 93: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
+	161, // 94: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
+	178, // 95: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	179, // 96: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
 	12,  // 97: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	176, // 98: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	176, // 99: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	182, // 100: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	208, // 101: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	206, // 102: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	205, // 103: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	204, // 104: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
-	195, // 105: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
-	195, // 106: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
-	191, // 107: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
-	111, // 108: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
-	192, // 109: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
-	193, // 110: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
-	282, // 111: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	196, // 112: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
-	189, // 113: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
-	187, // 114: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
-	186, // 115: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
-	194, // 116: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
-	184, // 117: tallymq.v1.NodeReport.unread_topics:type_name -> tallymq.v1.UnreadTopic
-	185, // 118: tallymq.v1.NodeReport.expiring_credentials:type_name -> tallymq.v1.ExpiringCredential
-	183, // 119: tallymq.v1.NodeReport.database_conflicts:type_name -> tallymq.v1.DatabaseConflict
-	188, // 120: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
-	190, // 121: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
-	199, // 122: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
-	202, // 123: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
-	203, // 124: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
-	207, // 125: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	222, // 126: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	213, // 127: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
+	178, // 98: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	178, // 99: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	184, // 100: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	210, // 101: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	208, // 102: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	207, // 103: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	206, // 104: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
+	197, // 105: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
+	197, // 106: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
+	193, // 107: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
+	113, // 108: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
+	194, // 109: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
+	195, // 110: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
+	284, // 111: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	198, // 112: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
+	191, // 113: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
+	189, // 114: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
+	188, // 115: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
+	196, // 116: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
+	186, // 117: tallymq.v1.NodeReport.unread_topics:type_name -> tallymq.v1.UnreadTopic
+	187, // 118: tallymq.v1.NodeReport.expiring_credentials:type_name -> tallymq.v1.ExpiringCredential
+	185, // 119: tallymq.v1.NodeReport.database_conflicts:type_name -> tallymq.v1.DatabaseConflict
+	190, // 120: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
+	192, // 121: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
+	201, // 122: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
+	204, // 123: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
+	205, // 124: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
+	209, // 125: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	224, // 126: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	215, // 127: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
 	13,  // 128: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
-	222, // 129: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	177, // 130: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	223, // 131: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	224, // 129: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	179, // 130: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	225, // 131: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
 	14,  // 132: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
 	15,  // 133: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
 	16,  // 134: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	225, // 135: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	224, // 136: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	225, // 137: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	224, // 138: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	225, // 139: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	224, // 140: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	225, // 141: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	225, // 142: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
-	190, // 143: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
-	225, // 144: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
-	225, // 145: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	224, // 146: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	224, // 147: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	225, // 148: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	224, // 149: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	176, // 150: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	256, // 151: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	258, // 152: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
-	257, // 153: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
-	185, // 154: tallymq.v1.User.expiring:type_name -> tallymq.v1.ExpiringCredential
-	259, // 155: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
-	158, // 156: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	158, // 157: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
-	259, // 158: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
-	257, // 159: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	257, // 160: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	227, // 135: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	226, // 136: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	227, // 137: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	226, // 138: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	227, // 139: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	226, // 140: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	227, // 141: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	227, // 142: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
+	192, // 143: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
+	227, // 144: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
+	227, // 145: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	226, // 146: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	226, // 147: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	227, // 148: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	226, // 149: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	178, // 150: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	258, // 151: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	260, // 152: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
+	259, // 153: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
+	187, // 154: tallymq.v1.User.expiring:type_name -> tallymq.v1.ExpiringCredential
+	261, // 155: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
+	160, // 156: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	160, // 157: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
+	261, // 158: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
+	259, // 159: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	259, // 160: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
 	17,  // 161: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
 	17,  // 162: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
-	257, // 163: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
+	259, // 163: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
 	17,  // 164: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
 	21,  // 165: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
 	23,  // 166: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
@@ -22764,199 +22875,201 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	52,  // 175: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
 	54,  // 176: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
 	56,  // 177: tallymq.v1.Admin.LeaveTopic:input_type -> tallymq.v1.LeaveTopicRequest
-	58,  // 178: tallymq.v1.Admin.StartGroup:input_type -> tallymq.v1.StartGroupRequest
-	98,  // 179: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
-	101, // 180: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
-	60,  // 181: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	62,  // 182: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	64,  // 183: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
-	66,  // 184: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
-	67,  // 185: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
-	79,  // 186: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
-	70,  // 187: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
-	71,  // 188: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
-	68,  // 189: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
-	77,  // 190: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
-	82,  // 191: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	103, // 192: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
-	118, // 193: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
-	84,  // 194: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
-	86,  // 195: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	122, // 196: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	124, // 197: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	126, // 198: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	128, // 199: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	88,  // 200: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
-	91,  // 201: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
-	93,  // 202: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
-	96,  // 203: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
-	132, // 204: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
-	135, // 205: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
-	133, // 206: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
-	137, // 207: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
-	139, // 208: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
-	142, // 209: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
-	150, // 210: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
-	151, // 211: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
-	154, // 212: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
-	152, // 213: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
-	156, // 214: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
-	160, // 215: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
-	162, // 216: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
-	164, // 217: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
-	166, // 218: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
-	168, // 219: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
-	170, // 220: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
-	172, // 221: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
-	268, // 222: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
-	269, // 223: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
-	261, // 224: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
-	272, // 225: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
-	271, // 226: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
-	264, // 227: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
-	266, // 228: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
-	267, // 229: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
-	262, // 230: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
-	263, // 231: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
-	274, // 232: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
-	275, // 233: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
-	276, // 234: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
-	278, // 235: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
-	280, // 236: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
-	174, // 237: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	178, // 238: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	180, // 239: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	197, // 240: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
-	200, // 241: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
-	211, // 242: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
-	214, // 243: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
-	216, // 244: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
-	218, // 245: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
-	209, // 246: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	220, // 247: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	226, // 248: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	228, // 249: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	230, // 250: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	232, // 251: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	234, // 252: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
-	236, // 253: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
-	238, // 254: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
-	240, // 255: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
-	242, // 256: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
-	244, // 257: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
-	246, // 258: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	115, // 259: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
-	106, // 260: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
-	109, // 261: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
-	112, // 262: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
-	248, // 263: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	250, // 264: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	252, // 265: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	254, // 266: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	22,  // 267: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	24,  // 268: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
-	26,  // 269: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	32,  // 270: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
-	28,  // 271: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	30,  // 272: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	43,  // 273: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	45,  // 274: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
-	47,  // 275: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
-	51,  // 276: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	53,  // 277: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	55,  // 278: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	57,  // 279: tallymq.v1.Admin.LeaveTopic:output_type -> tallymq.v1.LeaveTopicReply
-	59,  // 280: tallymq.v1.Admin.StartGroup:output_type -> tallymq.v1.StartGroupReply
-	99,  // 281: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
-	102, // 282: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
-	61,  // 283: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	63,  // 284: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	65,  // 285: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
-	80,  // 286: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	80,  // 287: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
-	80,  // 288: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	73,  // 289: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
-	73,  // 290: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
-	69,  // 291: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
-	78,  // 292: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
-	83,  // 293: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	104, // 294: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
-	119, // 295: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
-	85,  // 296: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
-	87,  // 297: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	123, // 298: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	125, // 299: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	127, // 300: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	129, // 301: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	89,  // 302: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
-	92,  // 303: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
-	94,  // 304: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
-	97,  // 305: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
-	134, // 306: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
-	136, // 307: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
-	134, // 308: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
-	138, // 309: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
-	140, // 310: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
-	147, // 311: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
-	153, // 312: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
-	153, // 313: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
-	155, // 314: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
-	153, // 315: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
-	157, // 316: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
-	161, // 317: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
-	163, // 318: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
-	165, // 319: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
-	167, // 320: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
-	169, // 321: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
-	171, // 322: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
-	173, // 323: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
-	270, // 324: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	270, // 325: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	260, // 326: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
-	273, // 327: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
-	260, // 328: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
-	265, // 329: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
-	260, // 330: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
-	260, // 331: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
-	260, // 332: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
-	260, // 333: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
-	260, // 334: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
-	260, // 335: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
-	277, // 336: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
-	279, // 337: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
-	281, // 338: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
-	175, // 339: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	179, // 340: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	181, // 341: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	198, // 342: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
-	201, // 343: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
-	212, // 344: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
-	215, // 345: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
-	217, // 346: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
-	219, // 347: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
-	210, // 348: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	221, // 349: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	227, // 350: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	229, // 351: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	231, // 352: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	233, // 353: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	235, // 354: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
-	237, // 355: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
-	239, // 356: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
-	241, // 357: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
-	243, // 358: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
-	245, // 359: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
-	247, // 360: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	116, // 361: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
-	107, // 362: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
-	110, // 363: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
-	113, // 364: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
-	249, // 365: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	251, // 366: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	253, // 367: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	255, // 368: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	267, // [267:369] is the sub-list for method output_type
-	165, // [165:267] is the sub-list for method input_type
+	58,  // 178: tallymq.v1.Admin.MoveGroup:input_type -> tallymq.v1.MoveGroupRequest
+	60,  // 179: tallymq.v1.Admin.StartGroup:input_type -> tallymq.v1.StartGroupRequest
+	100, // 180: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
+	103, // 181: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
+	62,  // 182: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	64,  // 183: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	66,  // 184: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
+	68,  // 185: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
+	69,  // 186: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
+	81,  // 187: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
+	72,  // 188: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
+	73,  // 189: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
+	70,  // 190: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
+	79,  // 191: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
+	84,  // 192: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	105, // 193: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
+	120, // 194: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
+	86,  // 195: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
+	88,  // 196: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	124, // 197: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	126, // 198: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	128, // 199: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	130, // 200: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	90,  // 201: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
+	93,  // 202: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
+	95,  // 203: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
+	98,  // 204: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
+	134, // 205: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
+	137, // 206: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
+	135, // 207: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
+	139, // 208: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
+	141, // 209: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
+	144, // 210: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
+	152, // 211: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
+	153, // 212: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
+	156, // 213: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
+	154, // 214: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
+	158, // 215: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
+	162, // 216: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
+	164, // 217: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
+	166, // 218: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
+	168, // 219: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
+	170, // 220: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
+	172, // 221: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
+	174, // 222: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
+	270, // 223: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
+	271, // 224: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
+	263, // 225: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
+	274, // 226: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
+	273, // 227: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
+	266, // 228: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
+	268, // 229: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
+	269, // 230: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
+	264, // 231: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
+	265, // 232: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
+	276, // 233: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
+	277, // 234: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
+	278, // 235: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
+	280, // 236: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
+	282, // 237: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
+	176, // 238: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	180, // 239: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	182, // 240: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	199, // 241: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
+	202, // 242: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
+	213, // 243: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
+	216, // 244: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
+	218, // 245: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
+	220, // 246: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
+	211, // 247: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	222, // 248: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	228, // 249: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	230, // 250: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	232, // 251: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	234, // 252: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	236, // 253: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
+	238, // 254: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
+	240, // 255: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
+	242, // 256: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
+	244, // 257: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
+	246, // 258: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
+	248, // 259: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	117, // 260: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
+	108, // 261: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
+	111, // 262: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
+	114, // 263: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
+	250, // 264: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	252, // 265: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	254, // 266: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	256, // 267: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	22,  // 268: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	24,  // 269: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
+	26,  // 270: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	32,  // 271: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
+	28,  // 272: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	30,  // 273: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	43,  // 274: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	45,  // 275: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
+	47,  // 276: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
+	51,  // 277: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	53,  // 278: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	55,  // 279: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	57,  // 280: tallymq.v1.Admin.LeaveTopic:output_type -> tallymq.v1.LeaveTopicReply
+	59,  // 281: tallymq.v1.Admin.MoveGroup:output_type -> tallymq.v1.MoveGroupReply
+	61,  // 282: tallymq.v1.Admin.StartGroup:output_type -> tallymq.v1.StartGroupReply
+	101, // 283: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
+	104, // 284: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
+	63,  // 285: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	65,  // 286: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	67,  // 287: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
+	82,  // 288: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	82,  // 289: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
+	82,  // 290: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	75,  // 291: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
+	75,  // 292: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
+	71,  // 293: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
+	80,  // 294: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
+	85,  // 295: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	106, // 296: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
+	121, // 297: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
+	87,  // 298: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
+	89,  // 299: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	125, // 300: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	127, // 301: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	129, // 302: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	131, // 303: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	91,  // 304: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
+	94,  // 305: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
+	96,  // 306: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
+	99,  // 307: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
+	136, // 308: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
+	138, // 309: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
+	136, // 310: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
+	140, // 311: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
+	142, // 312: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
+	149, // 313: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
+	155, // 314: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
+	155, // 315: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
+	157, // 316: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
+	155, // 317: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
+	159, // 318: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
+	163, // 319: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
+	165, // 320: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
+	167, // 321: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
+	169, // 322: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
+	171, // 323: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
+	173, // 324: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
+	175, // 325: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
+	272, // 326: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	272, // 327: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	262, // 328: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
+	275, // 329: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
+	262, // 330: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
+	267, // 331: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
+	262, // 332: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
+	262, // 333: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
+	262, // 334: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
+	262, // 335: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
+	262, // 336: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
+	262, // 337: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
+	279, // 338: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
+	281, // 339: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
+	283, // 340: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
+	177, // 341: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	181, // 342: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	183, // 343: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	200, // 344: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
+	203, // 345: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
+	214, // 346: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
+	217, // 347: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
+	219, // 348: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
+	221, // 349: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
+	212, // 350: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	223, // 351: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	229, // 352: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	231, // 353: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	233, // 354: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	235, // 355: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	237, // 356: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
+	239, // 357: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
+	241, // 358: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
+	243, // 359: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
+	245, // 360: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
+	247, // 361: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
+	249, // 362: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	118, // 363: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
+	109, // 364: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
+	112, // 365: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
+	115, // 366: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
+	251, // 367: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	253, // 368: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	255, // 369: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	257, // 370: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	268, // [268:371] is the sub-list for method output_type
+	165, // [165:268] is the sub-list for method input_type
 	165, // [165:165] is the sub-list for extension type_name
 	165, // [165:165] is the sub-list for extension extendee
 	0,   // [0:165] is the sub-list for field type_name
@@ -22972,20 +23085,20 @@ func file_tallymq_proto_admin_proto_init() {
 	file_tallymq_proto_admin_proto_msgTypes[5].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[21].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[28].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[56].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[84].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[97].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[133].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[140].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[164].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[187].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[58].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[86].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[99].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[135].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[142].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[166].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[189].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_admin_proto_rawDesc), len(file_tallymq_proto_admin_proto_rawDesc)),
 			NumEnums:      18,
-			NumMessages:   264,
+			NumMessages:   266,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

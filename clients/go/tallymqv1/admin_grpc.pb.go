@@ -34,6 +34,7 @@ const (
 	Admin_GetGroup_FullMethodName               = "/tallymq.v1.Admin/GetGroup"
 	Admin_DeleteGroup_FullMethodName            = "/tallymq.v1.Admin/DeleteGroup"
 	Admin_LeaveTopic_FullMethodName             = "/tallymq.v1.Admin/LeaveTopic"
+	Admin_MoveGroup_FullMethodName              = "/tallymq.v1.Admin/MoveGroup"
 	Admin_StartGroup_FullMethodName             = "/tallymq.v1.Admin/StartGroup"
 	Admin_ListUnfinishedMessages_FullMethodName = "/tallymq.v1.Admin/ListUnfinishedMessages"
 	Admin_RetryMessages_FullMethodName          = "/tallymq.v1.Admin/RetryMessages"
@@ -171,6 +172,8 @@ type AdminClient interface {
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupReply, error)
 	// Takes a group off one of its topics.
 	LeaveTopic(ctx context.Context, in *LeaveTopicRequest, opts ...grpc.CallOption) (*LeaveTopicReply, error)
+	// Gives a group to the database on which its consumers wait.
+	MoveGroup(ctx context.Context, in *MoveGroupRequest, opts ...grpc.CallOption) (*MoveGroupReply, error)
 	// Starts a group on a topic where another group stands.
 	StartGroup(ctx context.Context, in *StartGroupRequest, opts ...grpc.CallOption) (*StartGroupReply, error)
 	// Lists a group's oldest unfinished messages, with their keys and errors.
@@ -483,6 +486,16 @@ func (c *adminClient) LeaveTopic(ctx context.Context, in *LeaveTopicRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LeaveTopicReply)
 	err := c.cc.Invoke(ctx, Admin_LeaveTopic_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) MoveGroup(ctx context.Context, in *MoveGroupRequest, opts ...grpc.CallOption) (*MoveGroupReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MoveGroupReply)
+	err := c.cc.Invoke(ctx, Admin_MoveGroup_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1425,6 +1438,8 @@ type AdminServer interface {
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupReply, error)
 	// Takes a group off one of its topics.
 	LeaveTopic(context.Context, *LeaveTopicRequest) (*LeaveTopicReply, error)
+	// Gives a group to the database on which its consumers wait.
+	MoveGroup(context.Context, *MoveGroupRequest) (*MoveGroupReply, error)
 	// Starts a group on a topic where another group stands.
 	StartGroup(context.Context, *StartGroupRequest) (*StartGroupReply, error)
 	// Lists a group's oldest unfinished messages, with their keys and errors.
@@ -1651,6 +1666,9 @@ func (UnimplementedAdminServer) DeleteGroup(context.Context, *DeleteGroupRequest
 }
 func (UnimplementedAdminServer) LeaveTopic(context.Context, *LeaveTopicRequest) (*LeaveTopicReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method LeaveTopic not implemented")
+}
+func (UnimplementedAdminServer) MoveGroup(context.Context, *MoveGroupRequest) (*MoveGroupReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method MoveGroup not implemented")
 }
 func (UnimplementedAdminServer) StartGroup(context.Context, *StartGroupRequest) (*StartGroupReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method StartGroup not implemented")
@@ -2170,6 +2188,24 @@ func _Admin_LeaveTopic_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).LeaveTopic(ctx, req.(*LeaveTopicRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_MoveGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MoveGroupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).MoveGroup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_MoveGroup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).MoveGroup(ctx, req.(*MoveGroupRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -3834,6 +3870,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "LeaveTopic",
 			Handler:    _Admin_LeaveTopic_Handler,
+		},
+		{
+			MethodName: "MoveGroup",
+			Handler:    _Admin_MoveGroup_Handler,
 		},
 		{
 			MethodName: "StartGroup",

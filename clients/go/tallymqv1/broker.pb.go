@@ -435,9 +435,12 @@ type PrepareTransactionRequest struct {
 	CheckAfterMs  uint32                 `protobuf:"varint,4,opt,name=check_after_ms,json=checkAfterMs,proto3" json:"check_after_ms,omitempty"` // Delay before the first check: 1,000 to 86,400,000; default 6,000.
 	// The id of the database that gets the marker row: 32 lower-case hex digits, computed as in docs/table-sql.md. Checks
 	// repeat it, so that a checker on a copy of the database does not roll the transaction back. Optional.
-	Database      string `protobuf:"bytes,5,opt,name=database,proto3" json:"database,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Database string `protobuf:"bytes,5,opt,name=database,proto3" json:"database,omitempty"`
+	// With `database`, on MySQL and SQLite: 16 lower-case hex digits that tell the server from a copy of its disk. See
+	// clients/native-protocol.md. Optional.
+	DatabaseInstance string `protobuf:"bytes,6,opt,name=database_instance,json=databaseInstance,proto3" json:"database_instance,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PrepareTransactionRequest) Reset() {
@@ -501,6 +504,13 @@ func (x *PrepareTransactionRequest) GetCheckAfterMs() uint32 {
 func (x *PrepareTransactionRequest) GetDatabase() string {
 	if x != nil {
 		return x.Database
+	}
+	return ""
+}
+
+func (x *PrepareTransactionRequest) GetDatabaseInstance() string {
+	if x != nil {
+		return x.DatabaseInstance
 	}
 	return ""
 }
@@ -1168,9 +1178,10 @@ type TransactionCheck struct {
 	Heartbeat     bool                   `protobuf:"varint,8,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"` // This is no check, and its other fields are empty. Sent only on request.
 	// The id of the transaction's database. A missing marker row proves a rollback only there, or in its successor after
 	// a restart or failover: see docs/table-sql.md. Empty if the producer named none.
-	Database      string `protobuf:"bytes,9,opt,name=database,proto3" json:"database,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Database         string `protobuf:"bytes,9,opt,name=database,proto3" json:"database,omitempty"`
+	DatabaseInstance string `protobuf:"bytes,10,opt,name=database_instance,json=databaseInstance,proto3" json:"database_instance,omitempty"` // As in PrepareTransactionRequest.
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *TransactionCheck) Reset() {
@@ -1262,6 +1273,13 @@ func (x *TransactionCheck) GetHeartbeat() bool {
 func (x *TransactionCheck) GetDatabase() string {
 	if x != nil {
 		return x.Database
+	}
+	return ""
+}
+
+func (x *TransactionCheck) GetDatabaseInstance() string {
+	if x != nil {
+		return x.DatabaseInstance
 	}
 	return ""
 }
@@ -1443,11 +1461,13 @@ func (x *ClaimGroupRequest) GetWaitMs() uint32 {
 }
 
 type InboxDatabase struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Dialect       string                 `protobuf:"bytes,1,opt,name=dialect,proto3" json:"dialect,omitempty"` // "postgresql", "mysql" or "sqlite".
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`       // The name whose hash is the first half of `id`; up to 1,024 bytes.
-	Id            string                 `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`           // As PrepareTransactionRequest.database.
-	Servers       []*ServerHeartbeats    `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"` // Optional: the 8 server rows of tallymq_relay with the latest `until_ms`.
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Dialect string                 `protobuf:"bytes,1,opt,name=dialect,proto3" json:"dialect,omitempty"` // "postgresql", "mysql" or "sqlite".
+	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`       // The name whose hash is the first half of `id`; up to 1,024 bytes.
+	Id      string                 `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`           // As PrepareTransactionRequest.database.
+	// Optional: the 8 rows of servers and instances in tallymq_relay with the latest `until_ms`.
+	Servers       []*ServerHeartbeats `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
+	Instance      string              `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"` // As PrepareTransactionRequest.database_instance.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1508,6 +1528,13 @@ func (x *InboxDatabase) GetServers() []*ServerHeartbeats {
 		return x.Servers
 	}
 	return nil
+}
+
+func (x *InboxDatabase) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
 }
 
 type ServerHeartbeats struct {
@@ -2549,14 +2576,15 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\":\n" +
 	"\vCancelReply\x12+\n" +
-	"\x11already_cancelled\x18\x01 \x01(\bR\x10alreadyCancelled\"\xd4\x01\n" +
+	"\x11already_cancelled\x18\x01 \x01(\bR\x10alreadyCancelled\"\x81\x02\n" +
 	"\x19PrepareTransactionRequest\x12%\n" +
 	"\x0eproducer_group\x18\x01 \x01(\tR\rproducerGroup\x12/\n" +
 	"\bmessages\x18\x02 \x03(\v2\x13.tallymq.v1.MessageR\bmessages\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\x12$\n" +
 	"\x0echeck_after_ms\x18\x04 \x01(\rR\fcheckAfterMs\x12\x1a\n" +
-	"\bdatabase\x18\x05 \x01(\tR\bdatabase\"\xab\x01\n" +
+	"\bdatabase\x18\x05 \x01(\tR\bdatabase\x12+\n" +
+	"\x11database_instance\x18\x06 \x01(\tR\x10databaseInstance\"\xab\x01\n" +
 	"\x17PrepareTransactionReply\x12%\n" +
 	"\x0etransaction_id\x18\x01 \x01(\tR\rtransactionId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1f\n" +
@@ -2594,7 +2622,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0eretry_after_ms\x18\b \x01(\rR\fretryAfterMs\"Y\n" +
 	"\rChecksRequest\x12%\n" +
 	"\x0eproducer_group\x18\x01 \x01(\tR\rproducerGroup\x12!\n" +
-	"\fheartbeat_ms\x18\x02 \x01(\rR\vheartbeatMs\"\xba\x02\n" +
+	"\fheartbeat_ms\x18\x02 \x01(\rR\vheartbeatMs\"\xe7\x02\n" +
 	"\x10TransactionCheck\x12%\n" +
 	"\x0etransaction_id\x18\x01 \x01(\tR\rtransactionId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -2605,7 +2633,9 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0fprepare_time_ms\x18\x06 \x01(\x03R\rprepareTimeMs\x12\x18\n" +
 	"\aattempt\x18\a \x01(\rR\aattempt\x12\x1c\n" +
 	"\theartbeat\x18\b \x01(\bR\theartbeat\x12\x1a\n" +
-	"\bdatabase\x18\t \x01(\tR\bdatabase\"\x8f\x02\n" +
+	"\bdatabase\x18\t \x01(\tR\bdatabase\x12+\n" +
+	"\x11database_instance\x18\n" +
+	" \x01(\tR\x10databaseInstance\"\x8f\x02\n" +
 	"\x0eCheckedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -2623,12 +2653,13 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\bdatabase\x18\x03 \x01(\v2\x19.tallymq.v1.InboxDatabaseR\bdatabase\x12\x19\n" +
 	"\bis_fresh\x18\x04 \x01(\bR\aisFresh\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12\x17\n" +
-	"\await_ms\x18\x06 \x01(\rR\x06waitMs\"\x85\x01\n" +
+	"\await_ms\x18\x06 \x01(\rR\x06waitMs\"\xa1\x01\n" +
 	"\rInboxDatabase\x12\x18\n" +
 	"\adialect\x18\x01 \x01(\tR\adialect\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x126\n" +
-	"\aservers\x18\x04 \x03(\v2\x1c.tallymq.v1.ServerHeartbeatsR\aservers\"j\n" +
+	"\aservers\x18\x04 \x03(\v2\x1c.tallymq.v1.ServerHeartbeatsR\aservers\x12\x1a\n" +
+	"\binstance\x18\x05 \x01(\tR\binstance\"j\n" +
 	"\x10ServerHeartbeats\x12\x10\n" +
 	"\x03row\x18\x01 \x01(\tR\x03row\x12\"\n" +
 	"\rfirst_time_ms\x18\x02 \x01(\x03R\vfirstTimeMs\x12 \n" +

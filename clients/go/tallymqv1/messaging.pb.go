@@ -232,8 +232,10 @@ type Record struct {
 	Database uint64 `protobuf:"fixed64,10,opt,name=database,proto3" json:"database,omitempty"`
 	// The server that held that database at the time. The broker ignores it. [hash, 0 to 2^64 - 1]
 	DatabaseServer uint64 `protobuf:"fixed64,11,opt,name=database_server,json=databaseServer,proto3" json:"database_server,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Tells that server from a copy of its disk; 0 = not set. The broker ignores it. [hash, 0 to 2^64 - 1]
+	DatabaseInstance uint64 `protobuf:"fixed64,12,opt,name=database_instance,json=databaseInstance,proto3" json:"database_instance,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Record) Reset() {
@@ -339,6 +341,13 @@ func (x *Record) GetDatabase() uint64 {
 func (x *Record) GetDatabaseServer() uint64 {
 	if x != nil {
 		return x.DatabaseServer
+	}
+	return 0
+}
+
+func (x *Record) GetDatabaseInstance() uint64 {
+	if x != nil {
+		return x.DatabaseInstance
 	}
 	return 0
 }
@@ -5666,7 +5675,7 @@ var File_tallymq_proto_messaging_proto protoreflect.FileDescriptor
 const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\n" +
 	"\x1dtallymq/proto/messaging.proto\x12\n" +
-	"tallymq.v1\"\xe1\x02\n" +
+	"tallymq.v1\"\x8e\x03\n" +
 	"\x06Record\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x12\n" +
@@ -5681,7 +5690,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"plainBytes\x12\x1a\n" +
 	"\bdatabase\x18\n" +
 	" \x01(\x06R\bdatabase\x12'\n" +
-	"\x0fdatabase_server\x18\v \x01(\x06R\x0edatabaseServer\"2\n" +
+	"\x0fdatabase_server\x18\v \x01(\x06R\x0edatabaseServer\x12+\n" +
+	"\x11database_instance\x18\f \x01(\x06R\x10databaseInstance\"2\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\";\n" +

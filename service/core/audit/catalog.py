@@ -31,6 +31,7 @@ RECORDED = frozenset(
         *("expires_ms", "kind", "skip_held", "beside", "ignore_case"),
         *("delayed", "since_time_ms", "before_time_ms", "first_offset", "end_offset", "like", "until_offset"),
         "more_message_ids",
+        "database",
     }
 )
 """The arguments, and fields of arguments, that a record shows. None of them may hold a secret or a message body."""

@@ -10,7 +10,8 @@ from tallymq.service.core.admin.cluster.topology import reachable_nodes
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.routing import local_route
 from tallymq.service.core.signals import Signal
-from tallymq.txn.model.answers import TopicInfo
+from tallymq.txn.model.answers import GroupInfo, TopicInfo
+from tallymq.txn.queries import lookup
 from tallymq.txn.queries.epoch import epoch_of
 
 HANDOVER_MS = 3_000
@@ -40,6 +41,9 @@ class Directory(Protocol):
 
     def topic(self, name: str) -> TopicInfo | None:
         """Return a topic, or None if it is unknown."""
+
+    def group(self, name: str) -> GroupInfo | None:
+        """Return a group, if it is known without asking another node."""
 
     def clock_ms(self) -> int:
         """Return the shards' time in Unix milliseconds."""
@@ -91,6 +95,10 @@ class NodeDirectory:
     def topic(self, name: str) -> TopicInfo | None:
         """Return a topic from the local replica of the metadata shard."""
         return self._cluster.find_topic(name)
+
+    def group(self, name: str) -> GroupInfo | None:
+        """Return a group from the local replica of the metadata shard."""
+        return lookup.group(self._cluster.metadata.view, name)
 
     def clock_ms(self) -> int:
         """Return the time of a local shard."""

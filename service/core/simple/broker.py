@@ -14,7 +14,7 @@ from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.errors import Error, Refused, clipped
 from tallymq.proto.broker_logic.filters import filter_of
-from tallymq.proto.broker_logic.group_claims import UNDECIDED, Claim, Verdict
+from tallymq.proto.broker_logic.group_claims import Claim, Verdict, verdict_without_leader
 from tallymq.proto.broker_logic.model import ConsumerOptions, Ranges, SessionOptions
 from tallymq.proto.broker_logic.reserved_groups import reserved_group
 from tallymq.proto.broker_logic.validation import (
@@ -142,6 +142,7 @@ class SimpleBroker:
         request_id: str = "",
         check_after_ms: int = 0,
         database: str = "",
+        database_instance: str = "",
         in_batch: bool = False,
     ) -> Prepared:
         """Store 1 to 1,000 messages over any topics as one transaction.
@@ -154,9 +155,9 @@ class SimpleBroker:
             raise Refused(Error.MISSING_FIELD, "request_id")
         check_name(producer_group, "producer_group")
         check_range(check_after_ms, CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX, "check_after_ms", zero=True)
-        if database:
-            check_database(database)
-            messages = [replace(each, database=database) for each in messages]
+        if database or database_instance:
+            check_database(database, database_instance)
+            messages = [replace(each, database=database + database_instance) for each in messages]
         with hints():
             prepared = await self._producer.prepare(
                 principal, producer_group, messages, request_id, check_after_ms, in_batch=in_batch
@@ -326,7 +327,8 @@ class SimpleBroker:
                     verdict: Verdict = call.result()
                     return verdict
             forwarding.draining.check()
-            return UNDECIDED
+            directory = forwarding.directory
+            return verdict_without_leader(directory.group(group), topic, claim, directory.clock_ms())
 
     async def _begin_attempt(self, principal: Principal, suspect: Received) -> bool:
         """Let a suspect's lease use an attempt if it runs out. Return whether the lease is still held."""

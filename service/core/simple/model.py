@@ -29,7 +29,7 @@ class Message(Struct, frozen=True):
     derived_from: str = ""
     """If a handler publishes it: the incoming message's `cause`, a colon and a position."""
     database: str = ""
-    """The id of its transaction's database. `SimpleBroker.prepare` validates and sets it."""
+    """The id of its transaction's database, and then any instance. `SimpleBroker.prepare` validates and sets it."""
     layout: str = ""
     """From `SimpleBroker.layout`. It fixes the queues that a call with a request id chooses from."""
 
@@ -144,3 +144,4 @@ class TransactionCheck(Struct, frozen=True):
     attempt: int
     database: str = ""
     """The id of the transaction's database. Empty if the producer named none."""
+    database_instance: str = ""

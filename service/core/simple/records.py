@@ -33,6 +33,8 @@ PLAIN_BYTES_MAX = 16 << 20
 """What the bodies of one reply may have once they are decompressed."""
 _STAMPABLE_BYTES_MAX = RECORD_BYTES_MAX - 8 - 18
 """A library cannot name the database in a larger record: the batch's framing takes 8 bytes, and the name 18."""
+_INSTANCE_FITS_BYTES_MAX = RECORD_BYTES_MAX - 8 - 9
+"""A larger record names its database without the instance, which takes 9 bytes."""
 _COMPRESSIONS = {messaging_pb2.COMPRESSION_ZSTD: "zstd", messaging_pb2.COMPRESSION_LZ4: "lz4"}
 
 
@@ -42,7 +44,12 @@ def message_id(instance: int, sequence: int, position: int) -> str:
 
 
 def database_of(record: messaging_pb2.Record) -> str:
-    """Return the id of a half message's database, if any. It is all zeros if the record had no room for an id."""
+    """Return the id of a half message's database, if any, and then any instance.
+
+    The id is all zeros if the record had no room for one.
+    """
+    if record.database_instance:
+        return f"{record.database:016x}{record.database_server:016x}{record.database_instance:016x}"
     if record.database or record.ByteSize() > _STAMPABLE_BYTES_MAX:
         return f"{record.database:016x}{record.database_server:016x}"
     return ""
@@ -134,7 +141,9 @@ def _encode(message: Message, now_ms: int) -> bytes:
         _add_derived_id(message, record, now_ms)
     if message.database:
         record.database = int(message.database[:16], 16)
-        record.database_server = int(message.database[16:], 16)
+        record.database_server = int(message.database[16:32], 16)
+        if (instance := message.database[32:]) and record.ByteSize() <= _INSTANCE_FITS_BYTES_MAX:
+            record.database_instance = int(instance, 16)
     check_record(record)
     return record.SerializeToString()
 

@@ -134,7 +134,8 @@ class TransactionReader:
             truncated=truncated,
             prepare_time_ms=check.prepared_time_ms,
             attempt=check.attempt,
-            database=database,
+            database=database[:32],
+            database_instance=database[32:],
         )
 
 

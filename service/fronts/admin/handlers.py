@@ -49,6 +49,7 @@ from tallymq.service.core.admin.topics.trace import TraceAdmin
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
 from tallymq.service.core.api import Core
 from tallymq.service.core.clients.registry import ConnectionFilter, current_address
+from tallymq.service.core.consume.database_claims import DatabaseClaims
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.fronts.admin import replies
@@ -191,6 +192,10 @@ class Admin(AccessHandlers):
     async def leave_topic(self, request: pb.LeaveTopicRequest, principal: Principal) -> pb.LeaveTopicReply:
         arguments = principal, request.group, request.topic
         return departure_message(await self._call(DepartureAdmin.leave_topic, *arguments, dry_run=request.dry_run))
+
+    async def move_group(self, request: pb.MoveGroupRequest, principal: Principal) -> pb.MoveGroupReply:
+        topics = await self._call(DatabaseClaims.move_group, principal, request.group, request.database)
+        return pb.MoveGroupReply(topics=topics)
 
     async def start_group(self, request: pb.StartGroupRequest, principal: Principal) -> pb.StartGroupReply:
         arguments = principal, request.group, request.topic, request.like

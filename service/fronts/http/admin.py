@@ -130,6 +130,7 @@ ADMIN_ROUTES = (
     _route("POST /v1/topics/{topic}/groups/{group}/reset", "ResetGroup", ["to"]),
     _route("POST /v1/topics/{topic}/groups/{group}/leave", "LeaveTopic"),
     _route("POST /v1/topics/{topic}/groups/{group}/start", "StartGroup", ["like"]),
+    _route("POST /v1/groups/{group}/move", "MoveGroup", ["database"]),
     _route("GET /v1/groups/{name}", "GetGroup"),
     _route("DELETE /v1/groups/{name}", "DeleteGroup"),
     _route("GET /v1/groups/{group}/unfinished-messages", "ListUnfinishedMessages"),

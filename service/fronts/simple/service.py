@@ -88,6 +88,7 @@ class _Handlers:
             request_id=request.request_id,
             check_after_ms=request.check_after_ms,
             database=request.database,
+            database_instance=request.database_instance,
             in_batch=in_batch,
         )
         return broker_pb2.PrepareTransactionReply(**asdict(prepared))

@@ -32,6 +32,7 @@ from tallymq.txn.model.types import (
     STATE_MACHINE_VERSION,
     Batch,
     Coordinator,
+    DatabaseExclusion,
     GroupOptions,
     Identity,
     Participant,
@@ -104,6 +105,9 @@ COMMANDS = [
     c.RetryNow("g", "t", 1, 2, 3, (1 << 63) - 1, 4),
     c.PutGroup("g", 1, 2, 3, 4, options=(GroupOptions("t", left_ms=1 << 40),), options_version=8),
     c.LeaveTopic("g", "t"),
+    c.UpdateGroup(
+        "g", GroupOptions("t", database_exclusions=(DatabaseExclusion("a", "1", "b", "2"),)), ("database_exclusions",)
+    ),
     c.UpdateGroup("g", GroupOptions("t", tags="a", filter_setter=2, inherited_filter_ms=1 << 40), ("tags",)),
     c.DeleteGroup("g", leaves_mirrors=True),
     *STARTS,
@@ -422,7 +426,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert {machine_version([command]) for command in SHIPMENTS} == {13}
     assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == 14
     assert {machine_version([command]) for command in STARTS} == {20}
-    assert machine_version(COMMANDS) == 20
+    assert machine_version(COMMANDS) == 21
     assert machine_version([c.RaiseVersion(8)]) == 8
 
 

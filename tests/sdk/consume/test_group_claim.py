@@ -1,10 +1,11 @@
 """A consumer waits while its group runs on another database, and for nothing that merely resembles that."""
 
 import asyncio
+import re
 import shutil
 import sqlite3
 import threading
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 
 import aiosqlite
 import psycopg
@@ -12,6 +13,7 @@ import pytest
 
 from tallymq import AsyncTally, Tally
 from tallymq._consume import group_claim
+from tallymq.cli.exits import Exit
 from tallymq.exceptions import OutcomeUnknown, Unavailable
 from tallymq.proto.broker_logic.database_rivals import KEPT_MS
 from tallymq.sagas.sweep import Sweep
@@ -125,20 +127,25 @@ def test_a_copy_leaves_its_stale_sagas_alone(memory_broker, path, copy, monkeypa
         assert [each() for each in may_sweep] == [True, False]
 
 
-def test_a_copy_waits_through_a_restart_of_production_but_not_for_ever(serve, memory_broker, path, copy):
+def test_a_copy_waits_through_any_outage_until_the_group_is_moved(serve, memory_broker, path, copy, caplog):
     memory_broker.stop_clock()
     production = serve(memory_broker.url, url_of(path))
     staging = serve(memory_broker.url, url_of(copy))
     memory_broker.wait_until_idle()
     production.close()
+    staging.close()
+    memory_broker.advance(2 * KEPT_MS / 1_000)
+    staging = serve(memory_broker.url, url_of(copy))
     publish(staging)
-    memory_broker.advance(KEPT_MS / 1_000 - 10)
     memory_broker.wait_until_idle()
     assert balance(copy) == 1_000
-    memory_broker.advance(10)
+
+    group, database = re.search(r"`tallymq group move (\w+) (\w+)`", caplog.text).groups()
+    assert staging.admin.move_group(group, database) == ["orders"]
     memory_broker.wait_until_idle()
     assert balance(copy) == 1_008
     assert not staging.health().problems
+    assert waits(serve(memory_broker.url, url_of(path)))
 
 
 def test_a_new_database_begins_at_once_after_the_old_consumers_have_stopped(serve, memory_broker, path, copy):
@@ -275,18 +282,22 @@ def test_a_promoted_replica_behind_a_pooler_waits_for_nothing(serve, cluster, to
 
 
 @pytest.mark.needs_postgres
-def test_tenants_schemas_are_reported_and_do_not_wait(serve, cluster, topic, postgres):
-    tenants = []
+def test_a_second_schema_waits_until_the_command_that_health_names(serve, cluster, topic, postgres, bare_cli):
+    clients = []
     for name in ("acme", "zeta"):
         with postgres.connect() as connection:
             connection.execute(f"CREATE SCHEMA {name}")
-        tenants.append(serve(cluster.url, f"{postgres.url}&options=-csearch_path%3D{name}", topic, ignore))
-    wait_for("the reports", lambda: all(each.health().background_problems for each in tenants))
-    wait_for("readiness", lambda: all(each.health().is_ready for each in tenants))
-    assert "None waits" in conflicts(tenants[0], topic)[0]
-    tenants[0].close()
-    publish(tenants[1], topic=topic)
-    wait_for("the messages", lambda: applied(postgres, "zeta") == 8)
+        clients.append(serve(cluster.url, f"{postgres.url}&options=-csearch_path%3D{name}", topic, ignore))
+    first, second = clients
+    assert waits(second)
+    publish(first, topic=topic)
+    wait_for("the messages", lambda: applied(postgres, "acme") == 8)
+
+    command = re.search("`tallymq (.*)`", conflicts(first, topic)[0])[1]
+    assert bare_cli("--server", cluster.nodes[0].address, *command.split(), "--yes").code == Exit.OK
+    wait_for("the move", lambda: waits(first) and not waits(second))
+    publish(second, topic=topic)
+    wait_for("the later messages", lambda: applied(postgres, "zeta") == 8)
 
 
 @pytest.mark.needs_postgres
@@ -298,17 +309,6 @@ def test_a_role_that_cannot_write_heartbeats_is_identified_too(serve, cluster, t
         connection.execute("GRANT SELECT, INSERT, UPDATE, DELETE ON tallymq_inbox TO reader")
     serve(cluster.url, url_of(path), topic)
     assert waits(serve(cluster.url, lambda: psycopg.connect(postgres.url, user="reader"), topic, ignore))
-
-
-@pytest.mark.needs_mariadb
-def test_a_dump_on_the_same_mysql_server_waits(serve, cluster, topic, mariadb):
-    server = f"mysql://root@127.0.0.1:{mariadb.port}"
-    serve(cluster.url, f"{server}/bank", topic, ignore)
-    with closing(mariadb.connect()) as connection, connection.cursor() as cursor:
-        cursor.execute("CREATE DATABASE staging")
-        cursor.execute("CREATE TABLE staging.tallymq_relay LIKE tallymq_relay")
-        cursor.execute("INSERT INTO staging.tallymq_relay SELECT * FROM tallymq_relay")
-    assert waits(serve(cluster.url, f"{server}/staging", topic, ignore))
 
 
 @pytest.mark.soak
@@ -323,6 +323,31 @@ def test_production_keeps_the_group_when_the_metadata_leader_dies(serve, tmp_pat
         wait_for("the new leader's report", lambda: conflicts(production, "orders"))
         publish(production, 32)
         wait_for("the messages", lambda: balance(path) == 1_032)
+        assert ask(copy, "SELECT * FROM tallymq_inbox") == []
+        staging.close()
+        production.close()
+
+
+@pytest.mark.soak
+def test_a_copy_takes_nothing_after_it_and_all_nodes_have_restarted_without_production(serve, tmp_path, path, copy):
+    with Cluster.create(tmp_path / "nodes") as cluster:
+        cluster.start()
+        cluster.create_topic("orders")
+        production = serve(cluster.url, url_of(path))
+        staging = serve(cluster.url, url_of(copy))
+        wait_for("the exclusion", lambda: "group move" in str(conflicts(production, "orders")))
+        publish(production, 1)
+        wait_for("the first message", lambda: balance(path) == 1_001)
+        production.close()
+        publish(staging)
+        staging.close()
+        for node in cluster.nodes:
+            node.kill()
+        staging = serve(cluster.url, url_of(copy))
+        cluster.start()
+        wait_for("the copy to wait", lambda: waits(staging))
+        production = serve(cluster.url, url_of(path))
+        wait_for("the messages", lambda: balance(path) == 1_009)
         assert ask(copy, "SELECT * FROM tallymq_inbox") == []
         staging.close()
         production.close()

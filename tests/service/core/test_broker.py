@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from tallymq.proto.broker_logic.broadcast import ReadOptions
-from tallymq.proto.broker_logic.database_rivals import Database
+from tallymq.proto.broker_logic.database_relations import Database
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.group_claims import Claim
 from tallymq.proto.broker_logic.handler_conflicts import Handler

@@ -18,7 +18,7 @@ from tallymq.memory import admin as memory_admin
 from tallymq.memory import transactions as memory_transactions
 from tallymq.proto import admin_pb2
 from tallymq.proto.broker_logic.broadcast import ReadOptions
-from tallymq.proto.broker_logic.database_rivals import Database
+from tallymq.proto.broker_logic.database_relations import Database
 from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.group_claims import Claim

@@ -31,7 +31,7 @@ HARMLESS = """
     Commit ConfirmBackup CreateMirror CreateTenant CreateTopic CreateUser CreateWebhook DecideTransaction DeleteGroup
     DeleteMirror DeleteTenant DeleteTopic DeleteUser DeleteUserKey DeleteWebhook DrainNode EndBackup Extend Join
     JoinGroup Nack NegativeAcknowledge PutGroup Release RemoveGrants RemoveNode ResizeCluster RollBack Rollback
-    SyncShardTime EraseDeleted SetZones Postpone FinishUpgrade LeaveTopic ClaimGroup StartGroup
+    SyncShardTime EraseDeleted SetZones Postpone FinishUpgrade LeaveTopic ClaimGroup StartGroup MoveGroup
     SetAuthMode TransferShard UndrainNode UpdateGroup UpdateTenant UpdateTopic UpdateUserQuotas UpdateWebhook
     ResumeUser SuspendUser UpdateDefaultQuotas
     DeleteMqttSession DeleteRetainedMessage EnableShipments FenceSource PrepareBatch CommitBatch RollbackBatch

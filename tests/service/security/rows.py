@@ -212,6 +212,7 @@ RESOURCES = (
     Row("Admin.UpdateGroup", group("administer"), lambda n: {"name": n.group, "options": {"paused": False}}),
     Row("Admin.ResetGroup", DEAD_LETTERS, lambda n: position(n) | {"to": "RESET_TO_LATEST", "dry_run": True}),
     Row("Admin.LeaveTopic", DEAD_LETTERS, lambda n: position(n) | {"group": f"{n.group}-none"}, "UNKNOWN_GROUP"),
+    Row("Admin.MoveGroup", group("administer"), lambda n: {"group": n.group, "database": "x"}, "MALFORMED_REQUEST"),
     Row(
         "Admin.StartGroup",
         DEAD_LETTERS + on("consumer_group", "acme/stock")("describe"),

@@ -14,7 +14,9 @@ from tallymq.txn.model.types import REDELIVERY_CHECKS_VERSION, STATE_MACHINE_VER
 from tallymq.txn.queries.cross_shard import recorded_version
 
 FEATURES_BY_VERSION = {
-    REDELIVERY_CHECKS_VERSION: "`reconcile --repair` and `group reset --until`",
+    REDELIVERY_CHECKS_VERSION: (
+        "`reconcile --repair`, `group reset --until`, and storing the databases whose consumers must wait"
+    ),
 }
 """What waits for each state machine version above the minimum, in an operator's words."""
 

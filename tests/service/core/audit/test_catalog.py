@@ -12,7 +12,7 @@ CHANGES = {
     *("create_topic", "update_topic", "delete_topic", "put_group", "update_group", "delete_group", "reset_group"),
     *("delete_dead_letters", "remove", "check_transaction", "decide_transaction"),
     *("redeliver_messages", "redrive_unless_overtaken", "purge_topic", "retry_messages", "leave_topic"),
-    *("start_group", "redrive_in_order"),
+    *("start_group", "move_group", "redrive_in_order"),
     *("resize_cluster", "drain_node", "undrain_node", "set_zones", "finish_upgrade"),
     *("begin_backup", "confirm_backup", "end_backup"),
     *("add_node", "remove_node", "replace_node", "transfer_shard", "sync_shard_time", "cancel_operation", "join"),
@@ -33,6 +33,7 @@ OMITTED = {
     *("topic_id", "offsets", "planned_offsets", "caller_time_ms", "is_retention_explicit"),
     *("dry_run", "request_id", "after", "limit", "redrive", "digest", "created_ms", "secret", "sealed_secret"),
     *("owner", "is_orphaned", "holds_messages", "left_ms", "is_idle", "filter_setter", "inherited_filter_ms"),
+    *("own_name", "own_id"),
 }
 
 
