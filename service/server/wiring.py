@@ -206,6 +206,7 @@ class Parts:
             expiry_ms=reloader.expiry_ms,
             setups=Setups(cluster, settings, reloader),
             expiring_credentials=self.expiring_credentials.found,
+            refused_names=self.core.clients.refused_names.recent,
         )
         setups = PeerSetups(cluster, sources.setups, self.rpc)
         used = data.consumers, data.checks, data.draining, self.nodes.absences, monitors.group_lags, sources, setups

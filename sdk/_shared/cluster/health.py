@@ -15,6 +15,7 @@ from tallymq._shared.cluster.credentials import credential_notices
 from tallymq._shared.cluster.damage import damaged_nodes, needs_recovery, recovery_advice
 from tallymq._shared.cluster.links import cut_gateway_texts, cut_gateways, missing_link_texts, unlinked_peers
 from tallymq._shared.cluster.node_states import node_state_notices
+from tallymq._shared.cluster.refused_names import refused_name_notices
 from tallymq._shared.cluster.setup import NAME_OTHERS, setup_notices
 from tallymq._shared.cluster.shard_time import clocks_off, shards_off
 from tallymq._shared.cluster.space import contents, is_full, space_advice
@@ -128,6 +129,7 @@ def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | 
     health.findings.extend(_shard_times(cluster_view))
     health.findings.extend(_certificates(cluster_view, now_ms))
     health.findings.extend(_access(cluster_view))
+    health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in refused_name_notices(cluster_view))
     health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in credential_notices(cluster_view, now_ms))
     health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in setup_notices(cluster_view, now_ms))
     health.findings.sort(key=lambda finding: finding.severity != PROBLEM)

@@ -17,6 +17,7 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.access.policy import ANONYMOUS
 from tallymq.service.core.clients import sockets
 from tallymq.service.core.clients.expiry import ExpiringCredential, ExpiringUses, expiring_of
+from tallymq.service.core.clients.refused_names import RefusedNames
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.shares.pool import Shares, holder_of
 from tallymq.service.core.tasks import Tasks
@@ -97,6 +98,8 @@ class Clients:
         """The limit of connections of each gRPC port."""
         self.links: set[str] = set()
         """The addresses of gateways, which connect to a gRPC port but are no clients."""
+        self.refused_names = RefusedNames()
+        """What all servers have reported to this node, as the leader of shard 0."""
         self._expiring = ExpiringUses()
         self._server = server
         self._request_bytes = request_bytes

@@ -3,7 +3,7 @@
 On a node or gateway with `listen_mqtt`, `front` decodes packets, and the `hub` has a `session` for each connection. A
 session sends through the `publisher`. Its `subscriptions` fill its `outbox` from the topics' `feeds`, from retained
 messages, or from a consumer group if they are `shared`, and it saves `checkpoints`. `names` and `catalog` map MQTT
-topics to topics, and `epochs` adapts a session after a recovery.
+topics to topics, `refusals` reports the names that cannot be stored, and `epochs` adapts a session after a recovery.
 
 The leader of shard 0 holds the `store`, which the sessions reach through `calls`, and the `reservations` of retained
 messages. It runs the `keeper`, deletes the `leftovers` of deleted users, and serves operators through `admin`.

@@ -27,6 +27,7 @@ from tallymq.service.features.mqtt.catalog import Catalog
 from tallymq.service.features.mqtt.feeds import Feeds
 from tallymq.service.features.mqtt.model import Client, Login
 from tallymq.service.features.mqtt.publisher import Publisher
+from tallymq.service.features.mqtt.refusals import Refusals
 from tallymq.service.features.mqtt.session import Session
 from tallymq.service.features.mqtt.store import Grants, MqttStore, News
 from tallymq.service.features.mqtt.subscriptions import Services
@@ -52,7 +53,8 @@ class Hub:
         self._tasks = Tasks(lambda error: log.error("MQTT task failed", exc_info=error))
         catalog, server = Catalog(core, catch_all), secrets.randbits(63) + 1
         feeds = Feeds(core, catalog, self._tasks)
-        self._services = Services(core, catalog, feeds, Publisher(core), self._tasks, server)
+        refusals = Refusals(core, self._tasks)
+        self._services = Services(core, catalog, feeds, Publisher(core), refusals, self._tasks, server)
         self._numbers = count(1)
         self._latest: dict[tuple[str, str], tuple[Session, asyncio.Event]] = {}
         """By principal and client ID: the last session here, and whether it has been given up."""

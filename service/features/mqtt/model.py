@@ -50,6 +50,8 @@ class Login(Struct, frozen=True):
     receive_max: int
     will: Publication | None = None
     will_delay_s: int = 0
+    has_reason_codes: bool = True
+    """Whether it can be told that a message is refused. A client of MQTT 3.1.1 sends such a message again."""
 
 
 class Options(Struct, frozen=True, array_like=True):

@@ -30,6 +30,8 @@ OPERATIONS = Table({
         Operation("mqtt.save_session", MqttStore.save_session, METADATA, Servers.ALL, retry=True),
         Operation("mqtt.close_session", MqttStore.close_session, METADATA, Servers.ALL, retry=True),
         Operation("mqtt.poll", MqttStore.poll, METADATA, Servers.ALL, retry=True),
+        # A server reports this in its own name, since the client may have no permission at all.
+        Operation("mqtt.note_refusal", MqttStore.note_refusal, METADATA, Servers.ALL, retry=True),
     ),
     MqttAdmin: (
         Operation("admin.mqtt.list_mqtt_sessions", MqttAdmin.list_mqtt_sessions, METADATA, may_manage_sessions,

@@ -27,6 +27,7 @@ from tallymq.service.features.mqtt.epochs import carry_over
 from tallymq.service.features.mqtt.model import RETAIN, Client, Login, Options, Place, Progress, Publication, Stored
 from tallymq.service.features.mqtt.outbox import Outbox
 from tallymq.service.features.mqtt.publisher import RETAINED_MESSAGES_MAX, check_publication
+from tallymq.service.features.mqtt.refusals import is_final
 from tallymq.service.features.mqtt.store import SESSION_EXPIRY_S_MAX, VALUE_BYTES_MAX, MqttStore, Will
 from tallymq.service.features.mqtt.subscriptions import Services, Subscriptions
 from tallymq.txn.model.commands import CloseMqttSession, SaveMqttSession
@@ -41,7 +42,7 @@ class Session:
     """The front calls one coroutine at a time, and passes the client's acknowledgements to `outbox` at any time.
 
     An error that concerns one message or filter, and that a retry would repeat, is returned. Any other is raised as
-    Refused. The connection must then end, so that the client connects and sends again.
+    Refused, except by `publish`. The connection must then end, so that the client connects and sends again.
     """
 
     def __init__(self, services: Services, number: int, principal: Principal, login: Login, client: Client) -> None:
@@ -66,6 +67,8 @@ class Session:
         self._subscriptions = Subscriptions(services, self.access, login, self.outbox, self._tasks, self.end)
         self._restored = Progress()
         self._unreleased: dict[int, str] = {}
+        self._refused: dict[str, Refused] = {}
+        """By MQTT topic name: the error of a message that the client will send again on its next connection."""
         self._has_started = self._may_be_open = False
 
     async def open(self) -> None:
@@ -73,7 +76,10 @@ class Session:
         services, login, principal, will = self._services, self.login, self.principal, None
         if login.will is not None:
             delay_s = min(login.will_delay_s, SESSION_EXPIRY_S_MAX)
-            principal, topic = await self._target_of(login.will)
+            try:
+                principal, topic = await self._target_of(login.will)
+            except Refused as refused:
+                raise self._note_refusal(login.will, refused) from None
             will = Will(topic, msgpack.encode(login.will), 1_000 * delay_s)
         asked = (login.client_id, services.server, self.number, login.clean_start, 1_000 * self.expiry_s, will)
         async with self._lock:
@@ -113,8 +119,8 @@ class Session:
         return CloseMqttSession(self._services.server, self.number, expiry_ms, self.with_will, progress)
 
     async def publish(self, messages: Sequence[Publication]) -> list[Refused | None]:
-        """Store messages of QoS 0 or 1 in order, and return the error of each."""
-        errors: list[Refused | None] = [None] * len(messages)
+        """Store messages of QoS 0 or 1 in order, and return the error of each, also one that is not final."""
+        errors: dict[int, Refused | None] = {}
         frames: dict[int, tuple[tuple[Principal, str], object]] = {}
         for at, message in enumerate(messages):
             try:
@@ -122,19 +128,23 @@ class Session:
                 kind = (bool(message.payload), at // RETAINED_MESSAGES_MAX) if RETAIN in message.headers else None
                 frames[at] = await self._target_of(message), kind
             except Refused as refused:
-                errors[at] = _final(refused)
+                errors[at] = self._note_refusal(message, refused)
 
         async def store(principal: Principal, topic: str, shard: int, places: list[int]) -> None:
             results = await self._store(principal, topic, shard, [messages[at] for at in places])
-            for at, error in zip(places, results, strict=True):
-                errors[at] = error
+            errors.update(zip(places, results, strict=True))
 
-        for ((principal, topic), _), group in groupby(frames, frames.__getitem__):
-            by_shard = defaultdict(list)
-            for at in group:
-                by_shard[self._services.publisher.shard_of(topic, messages[at].name)].append(at)
-            raise_first(await outcomes([store(principal, topic, *each) for each in by_shard.items()]))
-        return errors
+        failure = None
+        try:
+            for ((principal, topic), _), group in groupby(frames, frames.__getitem__):
+                by_shard = defaultdict(list)
+                for at in group:
+                    by_shard[self._services.publisher.shard_of(topic, messages[at].name)].append(at)
+                raise_first(await outcomes([store(principal, topic, *each) for each in by_shard.items()]))
+        except Refused as refused:
+            # Other topics and shards may have stored their messages, and those must be acknowledged.
+            failure = refused
+        return [errors.get(at, failure) for at in range(len(messages))]
 
     async def reserve(self, packet_ids: Sequence[int]) -> None:
         """Save a request id for each new QoS 2 packet ID, so that a retry on any server uses the same."""
@@ -151,7 +161,7 @@ class Session:
             try:
                 await self._services.publisher.publish_once(*await self._target_of(message), message, request_id)
             except Refused as refused:
-                return _final(refused)
+                return self._note_refusal(message, refused)
             # The session may outlast the topic's memory of the request id.
             self._unreleased[packet_id] = ""
             self._checkpoints.save_soon()
@@ -198,18 +208,28 @@ class Session:
         try:
             await self._services.publisher.publish(principal, topic, shard, messages)
         except Refused as refused:
-            error = _final(refused)
-            if len(messages) == 1 or RETAIN not in messages[0].headers:
-                return [error] * len(messages)
+            if len(messages) == 1 or RETAIN not in messages[0].headers or not is_final(refused):
+                return [self._note_refusal(message, refused) for message in messages]
             # Nothing was stored. The limit may concern only some of the retained messages, so each is tried alone.
             return [(await self._store(principal, topic, shard, [message]))[0] for message in messages]
         return [None] * len(messages)
 
     async def _target_of(self, message: Publication) -> tuple[Principal, str]:
         """Return as whom a message is published, and to which topic."""
+        if earlier := self._refused.get(message.name):
+            # The topic or the grant may exist by now, and this message must not overtake the earlier one of its name.
+            raise earlier.with_traceback(None)
         check_publication(message)
         principal = self.access.to_publish(message.name)
         return principal, await self._services.catalog.topic_for(principal, message.name)
+
+    def _note_refusal(self, message: Publication, refused: Refused) -> Refused:
+        """Report and return a final error. Raise any other."""
+        error = _final(refused)
+        self._services.refusals.note(self.principal.name, self.login.client_id, message.name, error)
+        if message.qos and not self.login.has_reason_codes:
+            self._refused[message.name] = error
+        return error
 
     async def _load(self, place: Place) -> Stored | None:
         """Return a message that an earlier connection had in flight, if the client may still read it."""
@@ -235,6 +255,6 @@ class Session:
 
 def _final(refused: Refused) -> Refused:
     """Return an error that the client is told as the outcome of its request. Raise any other."""
-    if refused.row.definite and not refused.row.retryable and refused.name != Error.UNAUTHENTICATED:
+    if is_final(refused):
         return refused
     raise refused

@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 from collections.abc import Callable
 from contextlib import suppress
-from time import monotonic
+from time import monotonic, time_ns
 from weakref import WeakValueDictionary
 
 import xxhash
@@ -17,6 +17,7 @@ from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_present, check_range, check_text
 from tallymq.service.core.access.authorizer import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.access.mqtt_grants import Filters
+from tallymq.service.core.clients.refused_names import RefusedName, RefusedNames
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.service.core.errors import Error, Refused, from_outcome
@@ -104,7 +105,9 @@ class News(Struct, frozen=True):
 class MqttStore:
     """Sessions, retained messages and the mapping of topics. Every call raises Refused NOT_LEADER on other nodes."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer, draining: Draining, catch_all: str) -> None:
+    def __init__(
+        self, cluster: Cluster, authorizer: Authorizer, draining: Draining, catch_all: str, refused_names: RefusedNames
+    ) -> None:
         self.seen_s: dict[int, float] = {}
         """When each server with sessions last showed a sign of life, in monotonic time."""
         self.on_change: Callable[[], None] = lambda: None
@@ -112,6 +115,7 @@ class MqttStore:
         self._authorizer = authorizer
         self._draining = draining
         self._catch_all = catch_all
+        self._refused_names = refused_names
         self._revision = 0
         self._groups_lock = asyncio.Lock()
         self._polls = WeakValueDictionary[int, asyncio.Event]()
@@ -166,6 +170,13 @@ class MqttStore:
         if len(ids) > WILDCARD_TOPICS_MAX:
             raise Refused(Error.MQTT_LIMIT_REACHED, f"the filter covers more than {WILDCARD_TOPICS_MAX} topics")
         return Topics(ids, id_next)
+
+    async def note_refusal(self, refused: RefusedName) -> None:
+        """Let health name an MQTT topic whose message a server has refused."""
+        for text in (refused.name, refused.user, refused.client_id, refused.error):
+            check_range(len(text.encode()), 0, KEY_BYTES_MAX, "the length of a text in refused")
+        # This node's clock decides when the notice ends.
+        self._refused_names.renew(replace(refused, time_ms=time_ns() // 1_000_000))
 
     async def find_grants(self, principal: Principal) -> Grants:
         """Return the caller's grants on MQTT topics. Raises Refused unless it may stay connected."""

@@ -32,6 +32,7 @@ from tallymq.service.features.mqtt.model import (
 from tallymq.service.features.mqtt.names import WILDCARDS, first_level, parse_filter
 from tallymq.service.features.mqtt.outbox import Outbox
 from tallymq.service.features.mqtt.publisher import Publisher
+from tallymq.service.features.mqtt.refusals import Refusals
 from tallymq.service.features.mqtt.shared import Member
 from tallymq.service.features.mqtt.store import MqttStore, Topics
 from tallymq.txn.metadata.tenant import tenant_subject
@@ -47,6 +48,7 @@ class Services(NamedTuple):
     catalog: Catalog
     feeds: Feeds
     publisher: Publisher
+    refusals: Refusals
     tasks: Tasks
     server: int
 

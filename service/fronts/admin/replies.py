@@ -116,6 +116,7 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         blocked_keys=[pb.BlockedKey(**vars(each)) for each in report.warnings.blocked_keys],
         handler_conflicts=map(conflict_message, report.warnings.handler_conflicts),
         database_conflicts=[pb.DatabaseConflict(**structs.asdict(each)) for each in report.warnings.database_conflicts],
+        refused_names=[pb.RefusedName(**structs.asdict(each)) for each in report.warnings.refused_names],
         load=None if report.warnings.load is None else pb.NodeLoad(**asdict(report.warnings.load)),
         upgrade=None if report.upgrade is None else pb.UpgradeStatus(**vars(report.upgrade)),
     )

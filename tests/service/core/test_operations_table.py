@@ -93,7 +93,7 @@ FOR_SERVERS = {
     "admin.erasure.read_index": Servers.CERTIFIED,
     "admin.erasure.erase_locally": Servers.CERTIFIED,
     "unfiltered.follow_leases": Servers.CERTIFIED,
-    **dict.fromkeys(("mqtt.poll", "mqtt.save_session", "mqtt.close_session"), Servers.ALL),
+    **dict.fromkeys(("mqtt.poll", "mqtt.save_session", "mqtt.close_session", "mqtt.note_refusal"), Servers.ALL),
     **dict.fromkeys(("verifier.verify", "admin.webhooks.assigner.heartbeat"), Servers.CERTIFIED),
 }
 

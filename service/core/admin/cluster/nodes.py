@@ -32,6 +32,7 @@ from tallymq.service.core.admin.cluster.upgrades import UpgradeStatus, upgrade_s
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup
 from tallymq.service.core.clients.expiry import ExpiringCredential
+from tallymq.service.core.clients.refused_names import RefusedName
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
@@ -158,6 +159,7 @@ class Warnings:
     expiring_credentials: Sequence[ExpiringCredential] = ()
     unreceived_topics: Sequence[str] = ()
     database_conflicts: Sequence[DatabaseConflict] = ()
+    refused_names: Sequence[RefusedName] = ()
 
 
 @dataclass(frozen=True)
@@ -254,6 +256,7 @@ class ReportSources:
     """When the certificates in use expire, by setting."""
     setups: Setups
     expiring_credentials: Callable[[], Sequence[ExpiringCredential]]
+    refused_names: Callable[[], Sequence[RefusedName]]
 
 
 def _status_only(report: NodeReport) -> NodeReport:
@@ -422,7 +425,11 @@ class NodeAdmin:
             memory_alarm=self._sources.memory_alarm(),
             cpu_ms=time.process_time_ns() // 1_000_000,
             is_open=admits_anyone and self._authorizer.allows(stranger, Action.BROWSE, Resource("topic")),
-            warnings=replace(self._sources.warnings(), expiring_credentials=self._sources.expiring_credentials()),
+            warnings=replace(
+                self._sources.warnings(),
+                expiring_credentials=self._sources.expiring_credentials(),
+                refused_names=self._sources.refused_names(),
+            ),
             disk=host.disk_status,
             upgrade=upgrade_status(self._cluster),
         )

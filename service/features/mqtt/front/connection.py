@@ -6,14 +6,14 @@ import asyncio
 import math
 import secrets
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack
 
 import structlog
 
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.identity.authenticator import Caller, is_access_key
-from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.tasks import Tasks, wait_up_to
 from tallymq.service.features.mqtt.front import packets, reasons
 from tallymq.service.features.mqtt.front.messages import properties_of, publication_of
 from tallymq.service.features.mqtt.front.packets import Ack, Connect, Decoder, Disconnect, Encoder, Kind, Packet, Ping
@@ -28,6 +28,8 @@ from tallymq.service.features.mqtt.session import Session
 CONNECT_S = 10.0
 PACKET_S = 60.0
 """The time for the rest of a packet that has begun."""
+LAST_REQUESTS_S = 2.0
+"""How long the requests before a packet that ends the connection may still take."""
 RECEIVE_MAX = 256
 CLIENT_ID_BYTES_MAX = 256
 
@@ -124,8 +126,14 @@ class Connection:
                     session, self._encoder, self._stream.write, tasks, metrics, self._hub.core.pools.request_bytes
                 )
                 held.callback(requests.close)
-                with suppress(EOFError):
+                try:
                     await self._receive(session, requests, 1.5 * asked.keep_alive_s or math.inf)
+                except EOFError:
+                    pass
+                except Violation:
+                    # Without their acknowledgements, the client would repeat the messages before a bad packet for ever.
+                    await wait_up_to(LAST_REQUESTS_S, tasks.wait())
+                    raise
                 self._has_left = True
                 await tasks.wait()
 
@@ -221,6 +229,7 @@ def _login_of(asked: Connect, is_v5: bool) -> Login:
         asked.properties.get(Property.RECEIVE_MAXIMUM, RECEIVE_MAX),
         publication_of(will, client_id) if will else None,
         will.properties.get(Property.WILL_DELAY, 0) if will else 0,
+        has_reason_codes=is_v5,
     )
 
 

@@ -140,7 +140,7 @@ async def test_a_new_leader_holds_reads_for_the_publishes_that_its_predecessor_k
         host.lead(0, "other")
         host.lead(0, host.node)
     else:
-        store = MqttStore(store._cluster, store._authorizer, store._draining, "")
+        store = MqttStore(store._cluster, store._authorizer, store._draining, "", store._refused_names)
     world.metadata.voters = voters
     read = asyncio.create_task(store.read_retained(SYSTEM, "t", "", "", 1))
     assert not (await asyncio.wait([read], timeout=0.01))[0]
