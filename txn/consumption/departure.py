@@ -10,7 +10,7 @@ gets new cursors, whose lease tokens derive from the time and therefore exceed a
 
 from __future__ import annotations
 
-from tallymq.txn.consumption import provisional
+from tallymq.txn.consumption import provisional, read_ranges
 from tallymq.txn.consumption.in_flight import has_in_flight
 from tallymq.txn.consumption.replay_epoch import keep_epochs
 from tallymq.txn.messages.queue import load
@@ -34,17 +34,19 @@ def options_changed(draft: Draft, name: str, before: GroupState, after: GroupSta
     known_ms = {each.topic: each.left_ms for each in before.options}
     for each in after.options:
         if each.left_ms and each.left_ms != known_ms.get(each.topic):
-            _leave(draft, after.number, each.topic)
+            # The earlier options still have the topic's filter.
+            _leave(draft, before, each.topic)
 
 
-def _leave(draft: Draft, group_number: int, topic: str) -> None:
+def _leave(draft: Draft, group: GroupState, topic: str) -> None:
     first_key = keys.queue_key(topic, 0)
     for key, queue in draft.scan(first_key, keys.queues_end(first_key), QueueState):
         _, number = keys.queue_name(key)
-        cursor_id = keys.cursor_id_of(queue.topic_id, number, group_number)
+        cursor_id = keys.cursor_id_of(queue.topic_id, number, group.number)
         cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
         if cursor is None or queue.removing:
             continue
+        read_ranges.keep(draft, group, cursor_id, cursor)
         if has_in_flight(cursor) or cursor.dead_letters or cursor.clearing_from:
             draft.put(keys.cursor_key(cursor_id), _departing(cursor_id, cursor, queue))
             draft.put_timer(draft.stamped_ms, keys.Timer.RESET, cursor_id)

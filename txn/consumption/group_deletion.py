@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import provisional
+from tallymq.txn.consumption import provisional, read_ranges
 from tallymq.txn.consumption.group import NO_GROUP, forgotten, predates, present
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.consumption.in_flight import has_in_flight
@@ -119,6 +119,8 @@ def _remove_cursors(draft: Draft, group: GroupState, limit: int) -> bytes:
         # the store's tombstones.
         kinds = OF_GROUP if has_in_flight(cursor) or cursor.dead_letters or cursor.clearing_from else ()
         resume_at = in_progress if in_progress[keys.KEY_CURSOR_ID] == cursor_id else b""
+        if not resume_at:
+            read_ranges.keep(draft, group, cursor_id, cursor)
         resume_key, budget = remove(draft, cursor_id, kinds, resume_at, budget)
         if resume_key:
             return resume_key

@@ -15,7 +15,6 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption.group_options import filter_on
 from tallymq.txn.model import bits
 from tallymq.txn.model.state import CursorState, GroupState
 
@@ -31,7 +30,8 @@ _FIRST_CHECKSUM = 2
 
 def filter_id(group: GroupState, topic: str) -> int:
     """Return a checksum of the group's filter on a topic, or NO_FILTER. It is never UNKNOWN_FILTER."""
-    tags, where = filter_on(group, topic)
+    # `group_options` imports this module, through `departure`.
+    tags, where = next(((each.tags, each.where) for each in group.options if each.topic == topic), ("", ""))
     if not tags and not where:
         return NO_FILTER
     return _FIRST_CHECKSUM + zlib.crc32(f"{tags}\0{where}".encode())

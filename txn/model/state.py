@@ -228,6 +228,11 @@ class QueueState(Struct, frozen=True):
 
     Stored data: copies from before state machine version 21 are not counted.
     """
+    read_ranges: tuple[tuple[int, int], ...] = ()
+    """The ranges of offsets that the queue's former groups had read; see `consumption.read_ranges`.
+
+    They derive from `CursorState.skipped`, so no command's result may depend on them.
+    """
 
 
 class Source(Struct, frozen=True):

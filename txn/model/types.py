@@ -42,6 +42,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 21: finished messages can be appended again in a new replay epoch, and overtaken ones are left out.
   A queue counts its redriven copies.
   A group stores the databases whose consumers must wait.
+  A queue remembers what its former groups had read.
 """
 MACHINE_VERSION_MIN = 20
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -68,6 +69,7 @@ UNREAD_VERSION = 20
 REDELIVERY_CHECKS_VERSION = 21
 REDRIVE_COUNTS_VERSION = 21
 DATABASE_EXCLUSIONS_VERSION = 21
+READ_RANGES_VERSION = 21
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):

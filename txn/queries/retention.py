@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from itertools import takewhile
 
+from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.in_flight import entries_at
 from tallymq.txn.maintenance.trimming import cursors, trim_until, watermarks
 from tallymq.txn.model import jumps, keys
@@ -36,16 +37,19 @@ def holders(view: View, topic: str, number: int, now_ms: int) -> list[str]:
 def first_unread(view: View, queue: QueueInfo, start: int, until: int, read: range) -> int:
     """Return the offset of the first committed message from `start` to `until` that nobody has read, or else `until`.
 
-    `read` are the offsets that readers without a group have had. A queue with groups has no such message, because the
-    groups hold what they have not finished.
+    `read` are the offsets that readers without a group have had. The queue knows those of its former groups. A queue
+    with groups has no such message, because the groups hold what they have not finished.
     """
     draft = reading(view)
     queue_id = keys.queue_id_of(queue.topic_id, queue.queue)
     if any(cursors(draft, queue_id)):
         return until
+    state = draft.get(keys.queue_key(queue.topic, queue.queue), QueueState)
+    ranges = unhandled.added(() if state is None else state.read_ranges, [(read.start, read.stop)])
     for entry in takewhile(lambda each: each.first_offset < until, entries_at(draft, queue_id, start)):
-        is_read = entry.first_offset in read and entry.first_offset + entry.count <= read.stop
-        if not (entry.source.is_plain or is_read):
+        is_read = any(first <= entry.first_offset and entry.first_offset + entry.count <= end for first, end in ranges)
+        # A redriven copy was for a group that is gone, so no receiver would get it.
+        if not (entry.source.is_plain or is_read or entry.redrive is not None):
             return entry.first_offset
     return until
 

@@ -6,7 +6,10 @@ from tallymq import AsyncTally
 from tallymq._shared.cluster.health import examine
 from tallymq.proto import admin_pb2, broker_pb2
 from tallymq.service.core import read_marks
+from tallymq.service.core.consume import consumers
 from tallymq.service.core.read_marks import PAUSE_MS_MAX, STEADY_MS, QueueId, ReadMarks
+from tallymq.service.core.upgrade import require_version
+from tallymq.txn.model.types import READ_RANGES_VERSION
 from tallymq.txn.queries import lookup
 from tests.support.cli.answers import NOW_MS, well
 from tests.support.ports import free_port
@@ -66,6 +69,24 @@ async def test_a_receiver_that_starts_late_gets_the_committed_message(instant):
     await scan_after(instant, 0)
     assert first_offset(instant) == 2
     assert await reported(instant) == []
+
+
+@pytest.mark.parametrize("has_left", [False, True], ids=["deleted", "left"])
+async def test_what_the_last_group_has_read_stays_read(instant, monkeypatch, has_left):
+    monkeypatch.setattr(consumers, "POLLER_LIVE_S", 0)
+    cluster = instant.node.parts.cluster
+    for shard in cluster.led():
+        await require_version(cluster, shard, READ_RANGES_VERSION)
+    await made(instant)
+    await commit(instant)
+    request = broker_pb2.ReceiveRequest(topic=TOPIC, consumer_group="reports", max_messages=1, wait_ms=10_000)
+    (message,) = (await instant.simple.Receive(request, timeout=SECONDS)).messages
+    await instant.simple.Ack(broker_pb2.AckRequest(receipts=[message.receipt]), timeout=SECONDS)
+    await commit(instant)
+    async with AsyncTally(f"tally://{instant.node.address}", timeout_s=SECONDS) as tally:
+        await (tally.admin.leave_topic("reports", TOPIC) if has_left else tally.admin.delete_group("reports"))
+    await scan_after(instant, 8)
+    assert first_offset(instant) == 1
 
 
 @pytest.mark.parametrize(
