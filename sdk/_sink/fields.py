@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from tallymq.exceptions import ConfigurationError
+from tallymq.proto.utf8 import utf8_text
 from tallymq.types import Message, Reject
 
 _NAME = r'(?:\w+|"[^"]+")'
@@ -24,7 +25,8 @@ _PROPERTIES: dict[str, Callable[[Message], object]] = {
     "tag": lambda message: message.tag or _MISSING,
     "topic": attrgetter("topic"),
     "time": attrgetter("visible_time"),
-    "body": lambda message: message.body.decode(),
+    # Unlike `utf8_text`, this allows a zero byte, which SQLite and MySQL can store.
+    "body": lambda message: message.body.decode("utf-8-sig"),
     "bytes": attrgetter("body"),
 }
 _decode = msgspec.json.Decoder(float_hook=Decimal).decode
@@ -33,7 +35,7 @@ _decode = msgspec.json.Decoder(float_hook=Decimal).decode
 def document_of(message: Message) -> object:
     """Return the JSON body, with exact decimals. Raises Reject."""
     try:
-        return _decode(message.body)
+        return _decode(utf8_text(message.body, "it"))
     except (msgspec.DecodeError, ValueError, ArithmeticError, RecursionError) as error:
         raise Reject(f"the body is not usable JSON: {error}") from None
 

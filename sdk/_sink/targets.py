@@ -19,6 +19,7 @@ from tallymq._sink.readings import Reader
 from tallymq._sink.templates import Template, parse
 from tallymq._sink.values import Parameter
 from tallymq.exceptions import ConfigurationError
+from tallymq.proto.utf8 import utf8_text
 from tallymq.types import Message, Reject
 
 log = logging.getLogger("tallymq.sink")
@@ -79,8 +80,9 @@ class Statements:
 
     def __init__(self, driver: Driver, statements: Sequence[str]) -> None:
         self._driver = driver
-        self._statements = statements
-        self._templates = [parse(driver.dialect, sql) for sql in statements]
+        # `--sql "$(cat FILE)"` passes on the file's byte order mark.
+        self._statements = [utf8_text(sql.encode(), "--sql") for sql in statements]
+        self._templates = [parse(driver.dialect, sql) for sql in self._statements]
         self._plan_for = functools.lru_cache(1)(self._new_plan)
         changes = ", ".join(f"{each.words[0]} {each.table.lower()}".strip() for each in self._templates)
         self.work = f"{changes}, statements {digest_of(repr([each.normal_form for each in self._templates]))}"

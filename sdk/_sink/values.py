@@ -104,7 +104,7 @@ class Parameter:
                 conversions.check_mysql_json(document_of(message))
             return value
         elif self.field.name == "@body" and kind == "binary" and self.dialect != "sqlite":
-            return str(value).encode()
+            return message.body
         return self._bound(value, self.type, reader)
 
     def _conditional(self, value: object, reader: Reader) -> object:

@@ -16,6 +16,7 @@ from tallymq._consume.inbox_outage import NotReady
 from tallymq._inbox.inbox import Inbox, ReadOnlyConnection
 from tallymq._relay.database import Database
 from tallymq._sink.drivers import driver_of
+from tallymq._sink.fields import document_of
 from tallymq._sink.handler import NotApplied, Sink, logged_cause
 from tallymq._sink.metrics import METRICS
 from tallymq._sink.running import warn_of_another_database
@@ -69,6 +70,17 @@ def test_into_stores_text_and_decimals_unchanged_and_drops_no_field(shop):
     apply({"n": 4, "more": 1})
     sink_of(shop, columns="n=a.b, note, price?", expected_rows=1)({"a": {"b": 5}, "note": text, "ignored": 1})
     assert list(shop.ask("SELECT note, more FROM item WHERE n > 3 ORDER BY n")) == [("none", 1), (text, None)]
+
+
+@every_dialect
+def test_a_statement_and_a_body_may_begin_with_a_byte_order_mark(shop):
+    sink_of(shop, "\ufeffINSERT INTO item (n, note)\r\nVALUES (:n, :@body);\r")('\ufeff{"n": 1}')
+    assert list(shop.ask("SELECT n, note FROM item")) == [(1, '{"n": 1}')]
+
+
+def test_a_body_in_another_encoding_is_rejected_as_such():
+    with pytest.raises(Reject, match="is not UTF-8: line 1 has a zero byte, as UTF-16 has"):
+        document_of(replace(delivered(1, 0), body='{"n": 1}'.encode("utf-16")))
 
 
 @every_dialect
