@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tallymq._base.formats import counted
+from tallymq._shared.impacts import Impact
 
 TOPICS_NAMED_MAX = 5
 REAPPLIED_SENDS = (
@@ -33,9 +34,16 @@ def trimmed_warning(group: str, topic: str, to: str) -> str:
     )
 
 
-def reset_effects(replayed: int, skipped: int, dead_letters: int) -> list[str]:
+def reset_impact(basis: object, replayed: int, skipped: int, dead_letters: int) -> Impact:
+    """Return the impact of a reset. Its position is fixed, so only a consumer that goes on raises a count by itself."""
+    return Impact(basis, {"skipped messages": skipped}, {"replayed messages": replayed, "dead letters": dead_letters})
+
+
+def reset_effects(replayed: int, skipped: int, dead_letters: int, *, has_filter: bool = False) -> list[str]:
     """Return what a reset's counts mean. `dead_letters` are those on the queues where the group goes back."""
     effects = []
+    if has_filter and replayed:
+        effects.append("The count includes the messages that the group's filter leaves out.")
     if dead_letters:
         effects.append(
             f"Up to {counted(dead_letters, 'dead letter')} will leave the list: each one from the position on is "

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from tallymq._base.formats import counted
+from tallymq._shared.impacts import Impact
 from tallymq.proto import admin_pb2 as pb
 
 Call = Callable[[pb.PurgeTopicRequest], Awaitable[pb.PurgeTopicReply]]
@@ -47,39 +48,70 @@ class TopicPurge:
 
 
 class PurgePlan(NamedTuple):
-    """The result of a dry run, and the requests that purge what it counted and nothing newer."""
+    """The result of a dry run, and the requests that purge what it counted and nothing newer.
+
+    `dead_letters` are those of all groups on the topic, which a purge keeps.
+    """
 
     preview: TopicPurge
     requests: list[pb.PurgeTopicRequest]
+    topic_id: int
+    dead_letters: int
+
+    @property
+    def impact(self) -> Impact:
+        """What the purge deletes, and what each group loses."""
+        purge = self.preview
+        losses = {f"unfinished messages of {group}": count for group, count in purge.groups.items()}
+        return Impact((self.topic_id, purge.has_hidden_groups), {"messages": purge.messages, **losses})
 
 
 async def plan_purge(
     call: Call, topic: pb.Topic, before_ms: int, since_ms: int, *, delayed: bool, progress: Progress = lambda _: None
 ) -> PurgePlan:
     """Count what a purge would remove. A time of 0 selects all messages."""
-    counted_messages = 0
-    replies: list[pb.PurgeTopicReply] = []
-    requests = []
-    for queue in range(len(topic.queue_shards)):
-        request = pb.PurgeTopicRequest(
-            topic=topic.name,
-            queue=queue,
-            delayed=delayed,
-            dry_run=True,
-            before_time_ms=before_ms,
-            since_time_ms=since_ms,
+    requests = [
+        pb.PurgeTopicRequest(
+            topic=topic.name, queue=queue, delayed=delayed, before_time_ms=before_ms, since_time_ms=since_ms
         )
+        for queue in range(len(topic.queue_shards))
+    ]
+    return await _count(call, topic, requests, progress, delayed=delayed)
+
+
+async def plan_purge_again(call: Call, topic: pb.Topic, planned: Sequence[pb.PurgeTopicRequest]) -> PurgePlan:
+    """Count what the requests of an earlier plan for this topic would remove now."""
+    by_queue = {each.queue: each for each in planned}
+    # The other queues stay as they are, so their request selects nothing. It still finds their groups.
+    requests = [
+        by_queue.get(queue) or pb.PurgeTopicRequest(topic=topic.name, queue=queue, before_time_ms=1)
+        for queue in range(len(topic.queue_shards))
+    ]
+    return await _count(call, topic, requests, lambda _: None, delayed=planned[0].delayed)
+
+
+async def _count(
+    call: Call, topic: pb.Topic, requests: Sequence[pb.PurgeTopicRequest], progress: Progress, *, delayed: bool
+) -> PurgePlan:
+    counted_messages = 0
+    dead_letters = 0
+    replies: list[pb.PurgeTopicReply] = []
+    planned = []
+    for request in requests:
+        trial = pb.PurgeTopicRequest(dry_run=True)
+        trial.MergeFrom(request)
         parts = []
-        async for reply in purge_parts(call, request):
+        async for reply in purge_parts(call, trial):
             parts.append(reply)
             counted_messages += reply.messages
             progress(counted_messages)
         replies += parts
+        dead_letters += parts[0].dead_letters
         if any(part.messages or part.redriven for part in parts):
-            request.dry_run = False
-            request.after = parts[0].start
-            requests.append(request)
-    return PurgePlan(_preview(topic, replies, delayed=delayed), requests)
+            trial.dry_run = False
+            trial.after = parts[0].start
+            planned.append(trial)
+    return PurgePlan(_preview(topic, replies, delayed=delayed), planned, topic.id, dead_letters)
 
 
 async def purge_parts(call: Call, request: pb.PurgeTopicRequest) -> AsyncIterator[pb.PurgeTopicReply]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, NamedTuple
@@ -11,8 +12,9 @@ from typing import Any, NamedTuple
 from tallymq._base.dead_letters import Walk
 from tallymq._shared.cluster.lag import lag_item
 from tallymq._shared.cluster.survey import Survey
+from tallymq._shared.deletions import Deletion, group_deletion, topic_deletion
 from tallymq._shared.message_search.search import Query, Search
-from tallymq._shared.purges import Progress, PurgePlan, TopicPurge
+from tallymq._shared.purges import Progress, PurgePlan, TopicPurge, plan_purge, plan_purge_again
 from tallymq.admin._calls import operation
 from tallymq.admin._nodes import PAGE
 from tallymq.admin._publishing import STORED_ONCE_S, Publisher
@@ -95,6 +97,39 @@ class ExtendedAdmin(Admin):
         return await self._plan_purge(topic, before, since, None, delayed=delayed, progress=progress)
 
     @operation
+    async def plan_purge_again(self, plan: PurgePlan) -> PurgePlan:
+        """Count what a plan would purge now. If the topic was created again, plan the same purge for the new one."""
+        if not plan.requests:
+            return plan
+        first = plan.requests[0]
+        topic = (await self._call(pb.GetTopicRequest(name=first.topic), pb.GetTopicReply, None)).topic
+        call = self._purge_call(None)
+        if topic.id == plan.topic_id:
+            return await plan_purge_again(call, topic, plan.requests)
+        return await plan_purge(call, topic, first.before_time_ms, first.since_time_ms, delayed=first.delayed)
+
+    @operation
+    async def plan_topic_deletion(self, name: str) -> Deletion:
+        """Count what `delete_topic` would remove."""
+        reply = await self._call(pb.GetTopicRequest(name=name), pb.GetTopicReply, None)
+        if reply.missing_shards:
+            return topic_deletion(reply, None)
+        purge = await plan_purge(self._purge_call(None), reply.topic, 1, 0, delayed=False)
+        return topic_deletion(reply, purge.dead_letters)
+
+    @operation
+    async def plan_group_deletion(self, name: str) -> Deletion:
+        """Count what `delete_group` would remove."""
+
+        async def unread_on(topic: str) -> int | None:
+            with suppress(TallyError):
+                request = pb.LeaveTopicRequest(group=name, topic=topic, dry_run=True)
+                return (await self._call(request, pb.LeaveTopicReply, None)).unread
+            return None
+
+        return await group_deletion(await self._get_group(name, None), unread_on)
+
+    @operation
     async def carry_out_purge(self, plan: PurgePlan, progress: Progress) -> TopicPurge:
         """The second half of `purge_topic`."""
         return await self._purge(plan, progress, None)
@@ -107,11 +142,13 @@ class ExtendedAdmin(Admin):
         return await (self._prune_tables if all_tables else self._prune_inbox)(database, choice, None)
 
     @operation
-    async def skip_as_planned(self, group: str, plan: GroupReset, queue: int | None, operator: str) -> GroupReset:
-        """Carry out the dry run of a reset to the end, without skipping the messages that have arrived since."""
+    async def skip_as_planned(
+        self, group: str, plan: GroupReset, queue: int | None, operator: str, *, dry_run: bool
+    ) -> GroupReset:
+        """Carry out or repeat the dry run of a reset to the end. It skips no message that has arrived since."""
         request = pb.ResetGroupRequest(group=group, topic=plan.topic, to=pb.RESET_TO_LATEST, queue=queue)
         request.planned_offsets.extend(each.target_offset for each in plan.queues)
-        return await self._reset(request, operator, None, dry_run=False)
+        return await self._reset(request, operator, None, dry_run=dry_run)
 
     @operation
     async def decide_each(

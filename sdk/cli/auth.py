@@ -75,7 +75,8 @@ def disable(run: Run, yes: bool) -> None:
 
     Nodes trust their own machines and client certificates, and with `insecure` everybody.
     """
-    confirm("Let every client that the nodes trust read, change and delete everything?", yes=yes)
+    warning = "Every client that the nodes trust can then read, change and delete everything."
+    confirm("Stop checking grants?", yes=yes, warning=warning)
     _set_mode(run, "off")
 
 

@@ -133,7 +133,9 @@ def finish_upgrade(run: Run, dry_run: bool, yes: bool) -> None:
     elif dry_run:
         outcome = f"These features would start: {listed}."
     else:
-        confirm("Finish the upgrade? Earlier versions will not open the data, nor any later backup.", yes=yes)
+        confirm(
+            "Finish the upgrade?", yes=yes, warning="Earlier versions will not open the data, nor any later backup."
+        )
         run.writer.finish_upgrade()
         outcome = f"The upgrade is finished. These features start within seconds: {listed}."
     run.printer.entry({"features": features}, outcome)
@@ -152,7 +154,8 @@ def erase(run: Run, ctx: click.Context, resume: str | None, yes: bool) -> None:
 
     Exits with 1 if some remain, because they share a batch with stored messages, and names their topics.
     """
-    confirm("Erase all deleted messages? Every node will rewrite its log.", yes=yes or bool(resume))
+    if not resume:
+        confirm("Erase all deleted messages?", yes=yes, warning="Every node will rewrite its log.")
     with after_change("An erasure that has begun is not undone." if resume else ""):
         erasure = run.writer.erase_deleted(resume)
     run.printer.say(f"If this command ends early, `tallymq cluster erase --resume {erasure.erasure_id}` continues.")

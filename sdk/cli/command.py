@@ -359,8 +359,13 @@ def _write_examples(examples: Sequence[str], formatter: click.HelpFormatter) -> 
                 formatter.write(f"{'':>{formatter.current_indent}}{example}\n")
 
 
-def confirm(question: str, *, yes: bool) -> None:
-    """Ask for confirmation. Raises Failure on no, and a usage error without a terminal."""
+def confirm(question: str, *, yes: bool, warning: str = "") -> None:
+    """Ask for confirmation. Raises Failure on no, and a usage error without a terminal.
+
+    `yes` skips the question, but not the `warning` before it.
+    """
+    if warning:
+        click.get_current_context().ensure_object(Run).printer.say(f"Warning: {warning}")
     if yes:
         return
     if not sys.stdin.isatty():

@@ -62,7 +62,7 @@ def close_connections(run: Run, /, node: str, yes: bool, **fields: Any) -> None:
     """Close the connections that match all filters. Their clients may connect again."""
     if not node and not any(fields.values()):
         raise click.UsageError("Name the connections with at least one filter, such as --user or --address.")
-    confirm("Close the connections that match? Their calls in progress will fail.", yes=yes)
+    confirm("Close the connections that match?", yes=yes, warning="Their calls in progress will fail.")
     closed = run.writer.close_connections(server=node, **fields)
     run.printer.entry(item_of(closed), f"Connections closed: {closed.count:,}.")
     _name_missing(run, closed.missing_servers)

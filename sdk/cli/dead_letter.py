@@ -6,17 +6,21 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field, replace
-from typing import Any, Literal
+from functools import partial
+from typing import Any, Literal, NamedTuple
 
 import click
 
 from tallymq._base.compression import plain_body
 from tallymq._base.dead_letters import PAGE_MAX, RATE_MAX, Overtakings, Request, Walk, discard_request, redrive_request
+from tallymq._shared.deletions import dead_letters_impact
+from tallymq._shared.impacts import Impact
 from tallymq._transport.attempts import ACTS_AGAIN
-from tallymq.cli.command import Group, Run, confirm, parameters, pass_run, yes_option
+from tallymq.cli.command import Group, Run, parameters, pass_run, yes_option
 from tallymq.cli.delayed import LISTED_MAX
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
+from tallymq.cli.plan import confirm_plan
 from tallymq.cli.printer import Column, Item
 from tallymq.cli.progress import ProgressBar
 from tallymq.cli.record import letter_item, show_body, show_headers
@@ -170,6 +174,11 @@ def delete(run: Run, /, yes: bool, **options: Any) -> None:  # noqa: ANN401 - fr
     _Removal(run, "deleted", **options).perform("Delete {} permanently?", yes=yes)
 
 
+class _Plan(NamedTuple):
+    letters: int
+    impact: Impact
+
+
 @dataclass
 class _Removal:
     """One run of `redrive` or `delete`."""
@@ -185,6 +194,7 @@ class _Removal:
     dry_run: bool
     skip_overtaken: bool = False
     include_overtaken: bool = False
+    _until_ms: int = 0
     _walks: list[Walk] = field(default_factory=list)
     _overtakings: Overtakings = field(default_factory=Overtakings)
 
@@ -192,9 +202,8 @@ class _Removal:
         """Confirm, handle the selected dead letters and print their count. Raises Failure."""
         if self.ids and self.resume:
             raise click.UsageError("--resume does not go with --id: repeat the command for the remaining ids.")
-        if not yes and not self.dry_run and (count := self._walk_all(dry_run=True)):
-            self._warn(is_plan=True)
-            confirm(question.format(f"{count:,} dead letters of {self.group} on {self.topic}"), yes=False)
+        if not yes and not self.dry_run and (plan := self._plan()).letters:
+            confirm_plan(self._run, plan, partial(self._show, question), lambda _: self._plan())
         self._run.repeat_hint = ACTS_AGAIN
         try:
             count = self._walk_all(dry_run=self.dry_run)
@@ -210,6 +219,17 @@ class _Removal:
                 self._run.printer.say(self._stopped())
             raise
         self._report(count)
+
+    def _plan(self) -> _Plan:
+        count = self._walk_all(dry_run=True)
+        # Those that die after the first count stay.
+        self._until_ms = self._until_ms or max(walk.time_ms for walk in self._walks)
+        overtaken = 0 if self._overtakings.are_left_out else self._overtakings.count
+        return _Plan(count, dead_letters_impact(count, overtaken))
+
+    def _show(self, question: str, plan: _Plan) -> str:
+        self._warn(is_plan=True)
+        return question.format(f"{plan.letters:,} dead letters of {self.group} on {self.topic}")
 
     def _report(self, count: int) -> None:
         """Print the result. Raises Failure if a dead letter was not found, or has stayed unasked."""
@@ -257,8 +277,6 @@ class _Removal:
             "reason": self.reason,
             "after": self.resume,
         }
-        # Leave those that arrived after the count.
-        until_ms = max((walk.time_ms for walk in self._walks), default=None)
         self._walks = []
         self._overtakings = Overtakings()
         ids = [*dict.fromkeys(self.ids or [b""])]
@@ -267,7 +285,7 @@ class _Removal:
         with closing(ProgressBar(self._run.printer, f"{title} the dead letters")) as bar:
             for first in range(0, len(ids), step):
                 named = {"message_id": ids[first], "more_message_ids": ids[first + 1 : first + step]}
-                request = self._request(selection | named | {"until_time_ms": until_ms, "dry_run": dry_run})
+                request = self._request(selection | named | {"until_time_ms": self._until_ms, "dry_run": dry_run})
                 self._walks.append(walk := Walk(request, self.rate, self._overtakings))
                 while not walk.is_done:
                     time.sleep(walk.pause_s)

@@ -12,7 +12,7 @@ from tallymq._shared.cluster.lag import in_seconds, with_drain_text
 from tallymq._shared.group_changes import other_pauses
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.admin import DeadLetterTrim, GroupSettings, GroupStatus
-from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
+from tallymq.cli.command import Group, Run, confirm, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone, required
 from tallymq.cli.group_leave import leave
@@ -21,6 +21,7 @@ from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flag
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
 from tallymq.cli.group_start import start
 from tallymq.cli.group_unfinished import print_oldest, retry, unfinished
+from tallymq.cli.plan import delete_as_planned
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.slips import warn_of_slips
 from tallymq.cli.values import show_duration, show_size, valid_text
@@ -281,7 +282,11 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     This cluster's mirrors stop following the group. It stays at other sites until it is deleted there.
     """
     question = "Delete {}, its positions and its dead letters permanently?"
-    delete_each(run, names, lambda name: run.writer.delete_group(required(name), missing_ok=False), question, yes=yes)
+
+    def remove(name: str) -> None:
+        run.writer.delete_group(required(name), missing_ok=False)
+
+    delete_as_planned(run, names, lambda name: run.reader.plan_group_deletion(name), remove, question, yes=yes)
 
 
 @group.command("dead-letters", examples=("tallymq group dead-letters accounting transfers --limit 20",))

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import click
 
 from tallymq._base.formats import counted
+from tallymq._shared.deletions import departure_impact
+from tallymq._shared.impacts import Impact
 from tallymq.admin import Departure
-from tallymq.cli.command import Command, Run, confirm, pass_run, yes_option
+from tallymq.cli.command import Command, Run, pass_run, yes_option
 from tallymq.cli.failure import required
+from tallymq.cli.plan import confirm_plan
 from tallymq.cli.printer import item_of
 from tallymq.cli.values import valid_text
 
@@ -41,11 +46,24 @@ def leave(run: Run, name: str, topic: str, dry_run: bool, yes: bool) -> None:
             _print(run, plan, dry_run=dry_run)
             return
         run.printer.say(ON_RETURN)
-        confirm(f"Let {name} leave {topic}, and give up {_losses(plan)}?", yes=yes)
+        confirm_plan(run, _Plan(plan), _question, lambda _: _Plan(run.reader.leave_topic(name, topic, dry_run=True)))
     done = run.writer.leave_topic(name, topic)
     _print(run, done, dry_run=False)
     if yes and done.was_member:
         run.printer.say(ON_RETURN)
+
+
+class _Plan(NamedTuple):
+    departure: Departure
+
+    @property
+    def impact(self) -> Impact:
+        return departure_impact(self.departure.unread, self.departure.dead_letters)
+
+
+def _question(plan: _Plan) -> str:
+    departure = plan.departure
+    return f"Let {departure.group} leave {departure.topic}, and give up {_losses(departure)}?"
 
 
 def _losses(departure: Departure) -> str:

@@ -5,14 +5,17 @@ from __future__ import annotations
 import getpass
 import re
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 import click
 
-from tallymq._shared.group_changes import REAPPLIED_SENDS, reset_effects
-from tallymq.admin import GroupReset
-from tallymq.cli.command import Command, Run, confirm, pass_run, yes_option
+from tallymq._shared.group_changes import REAPPLIED_SENDS, reset_effects, reset_impact
+from tallymq._shared.impacts import Impact
+from tallymq.admin import GroupReset, GroupStatus
+from tallymq.cli.command import Command, Run, pass_run, yes_option
 from tallymq.cli.failure import required
+from tallymq.cli.plan import confirm_plan
 from tallymq.cli.printer import Column, Item, Printer, item_of, renamed
 from tallymq.cli.values import start_position, valid_text
 
@@ -92,27 +95,64 @@ def reset(
     if yes and not dry_run:
         _print(run.printer, name, run.writer.reset_group(name, topic, **given), dry_run=False)
         return
-    plan = run.reader.reset_group(name, topic, dry_run=True, **given)
-    printer = run.printer if dry_run else Printer("table", out=run.printer.err)
-    _print(printer, name, plan, dry_run=True)
-    if not printer.for_programs:
-        for effect in reset_effects(plan.replayed, plan.skipped, _dead_letters(run, name, plan)):
-            run.printer.say(effect)
     if dry_run:
+        _show(run, run.printer, name, run.reader.reset_group(name, topic, dry_run=True, **given))
         return
-    confirm(f"Reset {name} on {topic}?", yes=yes)
+
+    def ask(plan: _Plan) -> str:
+        _show(run, Printer("table", out=run.printer.err), name, plan.reset)
+        return f"Reset {name} on {topic}?"
+
+    plan_again = partial(_plan, run, name, topic, given)
+    plan = confirm_plan(run, plan_again(None), ask, plan_again)
     if given.get("to") == "latest":
-        done = run.writer.skip_as_planned(name, plan, queue, given["operator"])
+        done = run.writer.skip_as_planned(name, plan.reset, queue, given["operator"], dry_run=False)
     else:
         done = run.writer.reset_group(name, topic, **given)
     _print(run.printer, name, done, dry_run=False)
 
 
-def _dead_letters(run: Run, name: str, plan: GroupReset) -> int:
+class _Plan(NamedTuple):
+    """A reset's dry run. `layout` is the topic's id and its number of queues."""
+
+    reset: GroupReset
+    layout: tuple[int, int]
+    impact: Impact
+
+
+def _plan(run: Run, name: str, topic: str, given: dict[str, Any], earlier: _Plan | None) -> _Plan:
+    """Plan a reset. One to the end stops where `earlier` did, unless the topic has grown or was created again."""
+    found = run.reader.describe_topic(topic).topic
+    layout = (found.id, len(found.queue_shards))
+    if given.get("to") == "latest" and earlier is not None and earlier.layout == layout:
+        reset = run.reader.skip_as_planned(name, earlier.reset, given["queue"], given["operator"], dry_run=True)
+    else:
+        reset = run.reader.reset_group(name, topic, dry_run=True, **given)
+    dead_letters = _dead_letters(run.reader.describe_group(name), reset) if reset.replayed else 0
+    basis = (layout, any(each.is_trimmed for each in reset.queues))
+    return _Plan(reset, layout, reset_impact(basis, reset.replayed, reset.skipped, dead_letters))
+
+
+def _show(run: Run, printer: Printer, name: str, plan: GroupReset) -> None:
+    """Print a dry run and, for people, what its counts mean."""
+    _print(printer, name, plan, dry_run=True)
+    if printer.for_programs:
+        return
+    dead_letters = 0
+    has_filter = False
+    if plan.replayed:
+        status = run.reader.describe_group(name)
+        dead_letters = _dead_letters(status, plan)
+        options = filter(None, (status.group.options, status.group.topic_options.get(plan.topic)))
+        has_filter = any(each.tags or each.where for each in options)
+    for effect in reset_effects(plan.replayed, plan.skipped, dead_letters, has_filter=has_filter):
+        run.printer.say(effect)
+
+
+def _dead_letters(status: GroupStatus, plan: GroupReset) -> int:
     """Count the group's dead letters on the queues where it goes back."""
     rewound = {each.queue for each in plan.queues if each.replayed}
-    queues = run.reader.describe_group(name).queues if rewound else ()
-    return sum(each.dead_letters for each in queues if each.topic == plan.topic and each.queue in rewound)
+    return sum(each.dead_letters for each in status.queues if each.topic == plan.topic and each.queue in rewound)
 
 
 def _target(text: str, queue: int | None, option: str) -> Item:

@@ -1,18 +1,81 @@
-"""Plans: the steps of an operation, shown before it is confirmed."""
+"""Plans: shown before an action is confirmed, and checked again before it runs."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
+from typing import Protocol
 
 from tallymq._base.formats import plain_text
 from tallymq._shared.cluster.steps import gist_of, split_warnings
+from tallymq._shared.deletions import Deletion
+from tallymq._shared.impacts import CHANGED, Impact, Shown
 from tallymq.admin import PlanStep
-from tallymq.cli.command import Run, confirm
+from tallymq.cli.command import Run, confirm, delete_each
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Item, Printer, item_of
 
 NOTHING = "Nothing to do."
+
+
+class _Planned(Protocol):
+    @property
+    def impact(self) -> Impact: ...
+
+
+def confirm_plan[Plan: _Planned](
+    run: Run, plan: Plan, show: Callable[[Plan], str], plan_again: Callable[[Plan], Plan]
+) -> Plan:
+    """Ask until the operator has confirmed a plan that still holds, and return that. Raises like `confirm`.
+
+    `show` prints a plan, and returns the question.
+    """
+    shown = None
+    while True:
+        shown = Shown.of(plan.impact, shown)
+        question = show(plan)
+        for warning in shown.warnings(plan.impact):
+            run.printer.say(f"Warning: {warning}")
+        confirm(question, yes=False)
+        plan = plan_again(plan)
+        if shown.covers(plan.impact):
+            return plan
+        run.printer.say(f"{CHANGED} This is the new plan:")
+
+
+def delete_as_planned(
+    run: Run,
+    names: Sequence[str],
+    plan_of: Callable[[str], Deletion],
+    remove: Callable[[str], object],
+    question: str,
+    *,
+    yes: bool,
+) -> None:
+    """Like `delete_each`, and show what each deletion takes before the question."""
+
+    def plan_one(name: str) -> Deletion:
+        try:
+            return plan_of(name)
+        except Failure as failure:
+            # The others can still be deleted, and its own deletion reports a lasting error.
+            return Deletion([f"What it holds cannot be counted: {failure.message}"], Impact())
+
+    def plan_all(_: object = None) -> Deletion:
+        plans = {name: plan_one(name) for name in names}
+        lines = [plain_text(f"{name}: {line}") for name, plan in plans.items() for line in plan.lines]
+        return Deletion(lines, Impact.joined({name: plan.impact for name, plan in plans.items()}))
+
+    def show(plan: Deletion) -> str:
+        for line in plan.lines:
+            run.printer.say(line)
+        return question.format(", ".join(names))
+
+    asks = not yes and sys.stdin.isatty()
+    if asks:
+        confirm_plan(run, plan_all(), show, plan_all)
+    delete_each(run, names, remove, question, yes=yes or asks)
 
 
 def say_plan(run: Run, steps: Sequence[PlanStep]) -> None:
@@ -25,8 +88,7 @@ def confirm_unchanged(question: str, is_unchanged: Callable[[], bool], *, yes: b
     """Ask for confirmation, and check afterwards that the plan still holds. Raises Failure, UsageError."""
     confirm(question, yes=yes)
     if not yes and not is_unchanged():
-        message = "Nothing was changed, because what the plan showed has changed since."
-        raise Failure(Exit.FAILURE, message, hint="Repeat the command to see the new plan.", definite=True)
+        raise Failure(Exit.FAILURE, CHANGED, hint="Repeat the command to see the new plan.", definite=True)
 
 
 def confirm_steps(

@@ -36,8 +36,9 @@ def add(run: Run, count: int, total: bool, dry_run: bool, yes: bool, waits: bool
     """
     present = run.reader.resize_cluster(dry_run=True).shard_count
     wanted = count if total else present + count
-    question = f"Grow from {present} to {wanted} shards? Shards cannot be removed again."
-    _resize(run, question, dry_run=dry_run, yes=yes, waits=waits, shard_count=wanted)
+    question = f"Grow from {present} to {wanted} shards?"
+    warning = "Shards cannot be removed again."
+    _resize(run, question, warning, dry_run=dry_run, yes=yes, waits=waits, shard_count=wanted)
 
 
 @shard.command("set-replication-factor", examples=("tallymq shard set-replication-factor 3 --dry-run",))
@@ -145,14 +146,14 @@ def _zone_changes(present: Mapping[str, str], wanted: Mapping[str, str]) -> Iter
             yield f"Zone {zone} is new. The present zones are: {', '.join(known)}."
 
 
-def _resize(run: Run, question: str, *, dry_run: bool, yes: bool, waits: bool, **size: int) -> None:
+def _resize(run: Run, question: str, warning: str = "", *, dry_run: bool, yes: bool, waits: bool, **size: int) -> None:
     planned = run.reader.resize_cluster(dry_run=True, **size)
     if dry_run:
         _print_size(run, planned, waits=False)
         return
     if planned.steps:
         say_plan(run, planned.steps)
-    confirm(question, yes=yes)
+    confirm(question, yes=yes, warning=warning)
     resized = run.writer.resize_cluster(dry_run=False, **size)
     with after_change("The change is stored, so do not repeat it: `tallymq shard moves --wait` follows it."):
         _print_size(run, resized, waits=waits)

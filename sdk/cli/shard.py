@@ -172,7 +172,8 @@ def sync_time(run: Run, numbers: tuple[int, ...], yes: bool) -> None:
     Make sure that the clocks are right first. A step ahead ends leases and delivers delayed messages. After a step too
     far back, pruned inboxes reject new messages. The command fails unless this machine's clock agrees with the nodes'.
     """
-    confirm("Are the nodes' clocks right?", yes=yes)
+    warning = "If the nodes' clocks are wrong, this ends leases and delivers delayed messages too early."
+    confirm("Are the nodes' clocks right?", yes=yes, warning=warning)
     items: list[Item] = []
     for number in numbers:
         with after_change(f"The shards that you named before {number} have the new time." if items else ""):

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 
 import click
 
 from tallymq._shared.purges import PurgePlan, remarks_on
 from tallymq._transport.attempts import ACTS_AGAIN
 from tallymq.admin import TopicPurge
-from tallymq.cli.command import Command, Run, confirm, dry_run_option, pass_run, yes_option
+from tallymq.cli.command import Command, Run, dry_run_option, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone, required
+from tallymq.cli.plan import confirm_plan
 from tallymq.cli.printer import Column, Item, Printer, item_of
 from tallymq.cli.progress import ProgressBar
 from tallymq.cli.values import moment, valid_text
@@ -55,9 +57,13 @@ def purge(run: Run, name: str, before: int | None, delayed: bool, since: int | N
         _print(run.printer, plan.preview, dry_run=True)
         return
     if plan.requests and not yes:
-        _print(Printer("table", out=run.printer.err), plan.preview, dry_run=True)
-        confirm(f"Purge {name} permanently?", yes=yes)
+        plan = confirm_plan(run, plan, partial(_show, run), run.reader.plan_purge_again)
     _print(run.printer, _carry_out(run, plan), dry_run=False)
+
+
+def _show(run: Run, plan: PurgePlan) -> str:
+    _print(Printer("table", out=run.printer.err), plan.preview, dry_run=True)
+    return f"Purge {plan.preview.topic} permanently?"
 
 
 def _carry_out(run: Run, plan: PurgePlan) -> TopicPurge:

@@ -206,7 +206,7 @@ def _decide(
 def _decide_ids(run: Run, ids: Sequence[bytes], *, commit: bool, operator: str | None, reason: str, yes: bool) -> None:
     verb = "Commit" if commit else "Roll back"
     texts = [transaction_id.hex() for transaction_id in ids]
-    confirm(f"{verb} {', '.join(texts)}? The first decision is final.", yes=yes)
+    confirm(f"{verb} {', '.join(texts)}?", yes=yes, warning="The first decision is final.")
     who = operator or _user()
 
     def act(text: str) -> Item:
@@ -264,7 +264,8 @@ def adopt(run: Run, former: str, urls: Sequence[str], yes: bool) -> None:
         raise click.UsageError("The first argument is the 32 digits that `tallymq doctor` prints.")
     with opened(urls) as database:
         question = f"Is database {former} gone, or now a replica of this one?"
-        confirm(f"{question} If not, its committed messages may be lost.", yes=yes)
+        warning = f"If database {former} is still in use, its committed messages may be lost."
+        confirm(question, yes=yes, warning=warning)
         if not database.ask(lambda dialect: lineage.adopt(dialect, former)):
             raise click.UsageError(f"No client of this database was asked about {former}. See `tallymq doctor`.")
     run.printer.one({"adopted": former}, (Column("Adopted", "adopted"),))

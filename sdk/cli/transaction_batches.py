@@ -61,11 +61,12 @@ class BatchDecision:
         Printer("table", out=self._run.printer.err).table(_summary(selected), _SUMMARY_COLUMNS)
         harm = "delivers messages for work that was undone" if self._commit else "loses messages of committed work"
         self._run.printer.say(
-            f"warning: Only the producer's database knows which of these committed. A wrong decision {harm}. "
+            f"warning: Only the producer's database knows which of these committed. A wrong decision {harm}, "
+            "and the first decision is final. "
             "If that database still exists, start a producer of the group instead: it decides each one correctly."
         )
         verb = "Commit" if self._commit else "Roll back"
-        confirm(f"{verb} {counted(len(selected), 'transaction')}? The first decision is final.", yes=yes)
+        confirm(f"{verb} {counted(len(selected), 'transaction')}?", yes=yes)
 
     def carry_out(self, selection: TransactionList) -> None:
         """Decide what was shown, and nothing that was prepared since. Raises Failure unless all of it is decided."""

@@ -30,7 +30,7 @@ def test_leave_says_what_is_lost_and_asks(tallymq, server, monkeypatch):
 
     monkeypatch.setattr("sys.stdin", Terminal("y\n"))
     assert "shop has left clicks" in tallymq("group", "leave", "shop", "clicks").out
-    assert dry_runs(server) == [True, True, False]
+    assert dry_runs(server) == [True, True, True, False]
 
 
 def test_leave_changes_nothing_without_a_terminal_or_in_a_dry_run(tallymq, server):
@@ -110,6 +110,7 @@ def test_a_node_that_would_ignore_the_bound_gets_only_a_dry_run(tallymq, server)
 
 
 def test_a_confirmed_reset_to_the_end_stops_where_its_plan_did(tallymq, server, monkeypatch):
+    server.will("GetTopic", admin.GetTopicReply(topic={"name": "clicks", "queue_shards": [0, 0]}))
     queues = [{"queue": 0, "target_offset": 3}, {"queue": 1, "target_offset": 0}]
     server.will("ResetGroup", admin.ResetGroupReply(reset={"topic": "clicks", "skipped": 3}, queues=queues))
     monkeypatch.setattr("sys.stdin", Terminal("y\n"))

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
+from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tests.console.api import Api
 from tests.console.browser import Console, address_of
 from tests.console.tab import Tab
@@ -14,7 +15,7 @@ from tests.support.nodes import Cluster
 @pytest.fixture
 async def tab(tmp_path) -> AsyncIterator[Tab]:
     """A client without a browser, on a node of its own in this process, which has the topic `orders`."""
-    async with http_node(tmp_path) as http:
+    async with http_node(tmp_path, stored_version=STATE_MACHINE_VERSION) as http:
         await http.ok("PUT /v1/topics/orders", json={"queue_count": 3})
         yield Tab(http)
 

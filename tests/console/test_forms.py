@@ -26,7 +26,7 @@ async def test_a_form_whose_result_is_forgotten_makes_no_second_key(tab, monkeyp
     form = await tab.form(url("user/add-key", name="ann"))
     key_in(await form.submit())
     await (await tab.form(url("user/delete-key", name="ann", key=first["key_id"]))).submit()
-    assert "what this form showed has changed" in (await form.submit()).text
+    assert "what the plan showed has changed" in (await form.submit()).text
     assert len((await tab.http.ok("GET /v1/users/ann"))["user"]["keys"]) == 1
 
 

@@ -286,7 +286,7 @@ def test_a_plan_holds_against_a_second_tab_and_a_purge_takes_only_what_it_has_co
     other.click("Show the plan")
     other.click("Apply")
     console.click("Apply")
-    console.fails(400, "what this form showed has changed")
+    console.fails(400, "what the plan showed has changed")
     console.shows("Retention changes from 365d to 30d", "deleted for good")
     console.click("Cancel")
     console.shows("365d")

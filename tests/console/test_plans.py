@@ -10,7 +10,7 @@ from tallymq.service.fronts.http.console.visit import url
 from tests.console.tab import bury, send
 
 DAY_MS = 86_400_000
-STALE = "what this form showed has changed"
+STALE = "what the plan showed has changed"
 
 
 async def topic(tab):

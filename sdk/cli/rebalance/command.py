@@ -53,7 +53,7 @@ def rebalance(run: Run, dry_run: bool, yes: bool) -> None:
         _print_plan(run.printer, plan, warnings)
         return
     _print_plan(Printer("table", out=run.printer.err), plan, warnings)
-    confirm("Rebalance? Shards and queues cannot be removed again.", yes=yes)
+    confirm("Rebalance?", yes=yes, warning="Shards and queues cannot be removed again.")
     try:
         with after_change(RESUME_HINT):
             done = _carry_out(run, plan)

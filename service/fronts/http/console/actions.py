@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from tallymq._base.formats import counted
+from tallymq._shared.impacts import CHANGED, Shown
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.http.console.visit import Action, Done, Prompt, Result, Visit
 
@@ -27,14 +28,18 @@ async def plan(action: Action, visit: Visit, origin: str) -> Prompt | Done:
     return prompt._replace(to=origin) if isinstance(prompt, Done) and origin else prompt
 
 
+def shown_by(visit: Visit) -> Shown | None:
+    """Return what the form that was sent had shown of its plan."""
+    return Shown.decode(visit.text("shown")) if visit.text("shown") else None
+
+
 async def carry_out(action: Action, visit: Visit, origin: str) -> Result:
-    """Plan an action again, and run it unless its plan has changed. Raises Refused."""
+    """Plan an action again, and run it unless it would do more than its form showed. Raises Refused."""
     prompt = await plan(action, visit, origin)
     if isinstance(prompt, Done):
         return prompt
-    if visit.text("basis") not in ("", prompt.basis_digest):
-        message = "Nothing was changed, because what this form showed has changed since."
-        raise Refused(Error.MALFORMED_REQUEST, message=message, hint="Check the new plan below.")
+    if (shown := shown_by(visit)) and not shown.covers(prompt.impact):
+        raise Refused(Error.MALFORMED_REQUEST, message=CHANGED, hint="Check the new plan below.")
     result = await action.run(visit)
     if isinstance(result, Done) and result.to == prompt.back and origin:
         return result._replace(to=origin)

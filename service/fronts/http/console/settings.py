@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from tallymq._base.formats import duration_text, show_rate, size_text
+from tallymq._shared.impacts import Impact
 from tallymq.proto import parsing
 from tallymq.service.fronts.http.console.visit import Done, Field, Prompt, Visit, invalid
 
@@ -117,7 +118,7 @@ class SettingsForm:
             hidden=hidden,
             is_destructive=is_destructive,
             warnings=warnings,
-            basis=plan,
+            impact=Impact(plan),
         )
 
     def _read(self, setting: Setting) -> int:

@@ -14,6 +14,7 @@ import structlog
 from aiohttp import web
 
 from tallymq._base.formats import size_text
+from tallymq._shared.impacts import Shown
 from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, clipped, from_exception
@@ -21,7 +22,7 @@ from tallymq.service.core.identity.authenticator import protects_secrets
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.operations.retries import Repeat
 from tallymq.service.fronts.http.console import FORM_BYTES_MAX, rendering
-from tallymq.service.fronts.http.console.actions import Submissions, carry_out, plan
+from tallymq.service.fronts.http.console.actions import Submissions, carry_out, plan, shown_by
 from tallymq.service.fronts.http.console.pages import NAVIGATION, ROUTES
 from tallymq.service.fronts.http.console.sessions import Sessions
 from tallymq.service.fronts.http.console.visit import Action, Done, Download, Page, Result, View, Visit, invalid, url
@@ -146,7 +147,8 @@ class Site:
                 raise failure
             return await exchange.respond(prompt)
         form = {"path": url(action.path), "back": back, "form": secrets.token_hex(16), "bytes_max": FORM_BYTES_MAX}
-        return await exchange.show(View("prompt.html", {"prompt": prompt, **form}), failure)
+        shown = Shown.of(prompt.impact, shown_by(visit) if exchange.is_post else None)
+        return await exchange.show(View("prompt.html", {"prompt": prompt, "shown": shown, **form}), failure)
 
     def _origin(self, exchange: _Exchange) -> str:
         """Return the address of the page from which an action was opened, with its filter and place, or ""."""

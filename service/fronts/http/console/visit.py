@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import copy
-import hashlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 from urllib.parse import urlencode
 
+from tallymq._shared.deletions import Deletion
+from tallymq._shared.impacts import Impact
 from tallymq.proto.parsing import ParseError, count
 from tallymq.service.core.access import policy
 from tallymq.service.core.access.authorizer import Principal
@@ -151,19 +152,18 @@ class Prompt:
     is_preview: bool = False
     """True for a first step, whose button only asks for the plan."""
     warnings: Sequence[str] = ()
-    basis: object = None
-    """The values on which the plan rests. If their `repr` changes before the form is sent, a new plan is shown."""
-
-    @property
-    def basis_digest(self) -> str:
-        """What the form carries of `basis`."""
-        return hashlib.sha256(ascii(self.basis).encode()).hexdigest()[:32]
+    impact: Impact = field(default_factory=Impact)
+    """If its basis changes or a count grows before the form is sent, a new plan is shown."""
 
 
-def deletion_prompt(visit: Visit, kind: str, name: str, back: str, plan: Sequence[str]) -> Prompt:
+def deletion_prompt(visit: Visit, kind: str, name: str, back: str, deletion: Deletion) -> Prompt:
     """Return the form of a deletion, which the user confirms by typing the name."""
     fields = [Field("confirm", f"Type {name} to confirm", required=True)]
-    return Prompt(f"Delete {name}", f"Delete {kind}", back, plan, fields, visit.kept("name"), is_destructive=True)
+    title = f"Delete {name}"
+    hidden = visit.kept("name")
+    return Prompt(
+        title, f"Delete {kind}", back, deletion.lines, fields, hidden, is_destructive=True, impact=deletion.impact
+    )
 
 
 @dataclass(frozen=True)

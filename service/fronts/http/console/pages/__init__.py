@@ -1,7 +1,8 @@
 """The console's pages. To add one, write a module with `ROUTES` and a template, and list it here.
 
 - The cluster: `overview`, `cluster`, `connections` and `dependency_map`.
-- Messaging: `topics`, `purge`, `groups`, `retries`, `transactions` and `dead_letters`.
+- Messaging: `topics`, `purge`, `groups`, `reset`, `retries`, `transactions`, `dead_letters` and
+  `dead_letter_actions`.
 - Finding a message: `messages`, `search` and `trace`.
 - Access: `users`, `quotas` and `audit`.
 """
@@ -12,6 +13,7 @@ from tallymq.service.fronts.http.console.pages import (
     audit,
     cluster,
     connections,
+    dead_letter_actions,
     dead_letters,
     dependency_map,
     groups,
@@ -19,6 +21,7 @@ from tallymq.service.fronts.http.console.pages import (
     overview,
     purge,
     quotas,
+    reset,
     retries,
     search,
     topics,
@@ -38,8 +41,10 @@ ROUTES: tuple[Page | Action, ...] = (
     *purge.ROUTES,
     *messages.ROUTES,
     *groups.ROUTES,
+    *reset.ROUTES,
     *retries.ROUTES,
     *dead_letters.ROUTES,
+    *dead_letter_actions.ROUTES,
     *cluster.ROUTES,
     *connections.ROUTES,
     *users.ROUTES,

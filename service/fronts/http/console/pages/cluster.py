@@ -16,6 +16,7 @@ from tallymq._shared.cluster.progress import UNENDED, line_of, picture_of
 from tallymq._shared.cluster.steps import gist_of, split_warnings
 from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq._shared.cluster.upgrade import held_features
+from tallymq._shared.impacts import Impact
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
@@ -145,7 +146,7 @@ def _with_steps(prompt: Prompt, steps: Sequence[pb.PlanStep]) -> Prompt:
         prompt,
         plan=[*(text for text, _ in parts), *prompt.plan],
         warnings=[each for _, warnings in parts for each in warnings],
-        basis=gist_of((each.text, each.kind == pb.PLAN_STEP_KIND_HAND_OVER) for each in steps),
+        impact=Impact(gist_of((each.text, each.kind == pb.PLAN_STEP_KIND_HAND_OVER) for each in steps)),
     )
 
 

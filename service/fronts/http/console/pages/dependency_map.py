@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import replace
 
 from tallymq._base.formats import show_rate
+from tallymq._shared.impacts import Impact
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
@@ -74,7 +75,7 @@ async def _ask_limit(visit: Visit) -> Prompt:
         plan,
         [field],
         visit.kept("name"),
-        basis=topic.settings.max_rate,
+        impact=Impact(topic.settings.max_rate),
     )
 
 

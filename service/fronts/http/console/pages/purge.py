@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from tallymq._base.formats import counted, time_text
-from tallymq._shared.purges import PurgePlan, plan_purge, purge_parts, remarks_on
+from tallymq._shared.purges import PurgePlan, plan_purge, plan_purge_again, purge_parts, remarks_on
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.service.fronts.http.console.actions import Progress
@@ -35,19 +35,23 @@ async def _ask(visit: Visit) -> Prompt:
         return Prompt(title, "Show the plan", back, fields=_FIELDS, hidden=visit.kept("name"), is_preview=True)
     before_ms, since_ms = _times(visit)
     call = partial(visit.admin.purge_topic, principal=visit.principal)
-    plan = await plan_purge(call, topic, before_ms, since_ms, delayed=bool(visit.text("delayed")))
+    if visit.text("topic_id") == str(topic.id):
+        plan = await plan_purge_again(call, topic, _requests(visit))
+    else:
+        plan = await plan_purge(call, topic, before_ms, since_ms, delayed=bool(visit.text("delayed")))
     if not plan.requests:
         raise invalid(f"There is nothing to purge: {topic.name} has no such {_noun(visit)}.")
     # Relative times and each queue's end are fixed now, so that the purge removes only what the plan has counted.
     fixed = {
         "before": time_text(before_ms) or "",
         "since": time_text(since_ms) or "",
+        "topic_id": str(topic.id),
         "places": " ".join(f"{each.queue}:{each.after.hex()}" for each in plan.requests),
     }
     fields = [Field("confirm", f"Type {topic.name} to confirm", required=True)]
     hidden = visit.kept("name", "preview", "delayed") | fixed
     lines = _lines(visit, plan, before_ms, since_ms)
-    return Prompt(title, "Purge topic", back, lines, fields, hidden, is_destructive=True, basis=topic.id)
+    return Prompt(title, "Purge topic", back, lines, fields, hidden, is_destructive=True, impact=plan.impact)
 
 
 def _lines(visit: Visit, plan: PurgePlan, before_ms: int, since_ms: int) -> list[str]:
@@ -60,7 +64,7 @@ def _lines(visit: Visit, plan: PurgePlan, before_ms: int, since_ms: int) -> list
     if len(losses) > ROWS:
         lines.append(f"Unfinished messages are also lost by {counted(len(losses) - ROWS, 'further group')}.")
     lines += remarks_on(purge, f'"{_DELAYED}"')
-    lines.append("Messages that arrive from now on stay. So do the topic's groups, grants and dead letters.")
+    lines.append("Messages that arrive after these stay. So do the topic's groups, grants and dead letters.")
     lines.append("A purge is not mirrored: purge a mirrored topic at each site.")
     return lines
 

@@ -7,6 +7,7 @@ from functools import partial
 from typing import NamedTuple
 
 from tallymq._base.formats import size_text
+from tallymq._shared.impacts import Impact
 from tallymq._shared.slips import slips_of
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.access.policy import tenant_of
@@ -131,7 +132,7 @@ async def _ask_create(visit: Visit) -> Prompt:
     form = await _creation_form(visit)
     plan = ["The tenant owns the topics, groups and users whose names begin with its name and a slash.", _BEYOND]
     fields = [Field("name", "Name", required=True), *(each.input for each in form.settings)]
-    return Prompt(form.title, "Create tenant", form.back, plan, fields, form.shown, basis=form.shown)
+    return Prompt(form.title, "Create tenant", form.back, plan, fields, form.shown, impact=Impact(form.shown))
 
 
 async def _create(visit: Visit) -> Done:

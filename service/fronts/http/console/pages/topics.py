@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
-from tallymq._base.formats import counted
 from tallymq._base.records import PRIORITY_MAX
-from tallymq._shared.purges import plan_purge
+from tallymq._shared.deletions import topic_deletion
+from tallymq._shared.purges import PurgePlan, plan_purge
 from tallymq._shared.slips import slips_of
 from tallymq._shared.topic_changes import Shape, TopicChange
 from tallymq.proto import admin_pb2 as pb
@@ -39,7 +38,7 @@ from tallymq.service.fronts.http.console.visit import (
 COUNTED_QUEUES_MAX = 64
 """The list leaves out the figures of topics with more queues."""
 COUNT_S_MAX = 3.0
-"""How long a plan counts the messages that a shorter retention deletes."""
+"""How long a plan counts what a shorter retention or a deletion removes."""
 CLASSES = {"normal": pb.TOPIC_CLASS_NORMAL, "critical": pb.TOPIC_CLASS_CRITICAL, "bulk": pb.TOPIC_CLASS_BULK}
 
 
@@ -190,6 +189,16 @@ def _shape(topic: pb.Topic) -> Shape:
     return Shape(now.retention_ms, now.retention_bytes, shards, bool(now.order), topic.has_default_retention)
 
 
+async def _count_before(visit: Visit, topic: pb.Topic, before_ms: int) -> PurgePlan | None:
+    """Return the plan of a purge up to a time, or None if it cannot be made now."""
+    call = partial(visit.admin.purge_topic, principal=visit.principal)
+    try:
+        async with asyncio.timeout(COUNT_S_MAX):
+            return await plan_purge(call, topic, before_ms, 0, delayed=False)
+    except Refused, TimeoutError:
+        return None
+
+
 async def _deletions(visit: Visit, reply: pb.GetTopicReply, change: TopicChange) -> list[str]:
     """Count the messages beyond the new limits."""
     uncounted = ["The messages beyond the new limit cannot be counted now."]
@@ -197,15 +206,14 @@ async def _deletions(visit: Visit, reply: pb.GetTopicReply, change: TopicChange)
     if change.lowers_size_limit:
         if reply.missing_shards:
             return uncounted
-        queues = [(each.next_offset - each.first_offset, each.record_bytes) for each in reply.topic.queues]
+        queues = [
+            (each.next_offset - each.first_offset - each.redriven, each.record_bytes) for each in reply.topic.queues
+        ]
         counts.append(change.excess_text(queues))
     if change.expires_more:
         before_ms = max(visit.core.forwarding.directory.clock_ms() - change.new.retention_ms, 1)
-        call = partial(visit.admin.purge_topic, principal=visit.principal)
-        try:
-            async with asyncio.timeout(COUNT_S_MAX):
-                expired = await plan_purge(call, reply.topic, before_ms, 0, delayed=False)
-        except Refused, TimeoutError:
+        expired = await _count_before(visit, reply.topic, before_ms)
+        if expired is None:
             return uncounted
         counts.append(change.expired_text(expired.preview.messages))
     return counts
@@ -228,8 +236,13 @@ async def _apply_settings(visit: Visit) -> Done:
     return Done(form.back, "The settings are in force.")
 
 
-async def _ask_pause(paused: bool, visit: Visit) -> Prompt:
-    name, verb = (await get_topic(visit)).topic.name, "Pause" if paused else "Resume"
+async def _ask_pause(paused: bool, visit: Visit) -> Prompt | Done:
+    topic = (await get_topic(visit)).topic
+    name = topic.name
+    if topic.settings.paused == paused:
+        state = "paused already" if paused else "not paused"
+        return Done(url("topic", name=name), f"Nothing was changed: topic {name} is {state}.", "warn")
+    verb = "Pause" if paused else "Resume"
     plan = ["Producers get the error TOPIC_PAUSED for new messages.", "Decisions and deliveries go on."]
     return Prompt(
         f"{verb} {name}",
@@ -249,18 +262,10 @@ async def _pause(paused: bool, visit: Visit) -> Done:
 
 async def _ask_delete(visit: Visit) -> Prompt:
     reply = await get_topic(visit)
-    topic, totals = reply.topic, _totals(reply.topic.queues)
-    messages = counted(totals.messages + totals.delayed + totals.held, "message")
-    queues = counted(len(topic.queue_shards), "queue")
-    plan = [
-        f"{'At least ' if reply.missing_shards else ''}{messages} in {queues} will be deleted for good.",
-        "So will the messages that arrive until you confirm.",
-        "Every group loses its position and its dead letters on this topic.",
-    ]
-    if totals.in_doubt:
-        plan.append(f"The deletion is rejected while the topic has {counted(totals.in_doubt, 'transaction')} in doubt.")
-    # The id tells the topic from a later one of the same name.
-    return replace(deletion_prompt(visit, "topic", topic.name, url("topic", name=topic.name), plan), basis=topic.id)
+    name = reply.topic.name
+    purge = None if reply.missing_shards else await _count_before(visit, reply.topic, 1)
+    deletion = topic_deletion(reply, None if purge is None else purge.dead_letters)
+    return deletion_prompt(visit, "topic", name, url("topic", name=name), deletion)
 
 
 async def _delete(visit: Visit) -> Done:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from functools import partial
 
 from tallymq._base.formats import counted
+from tallymq._shared.deletions import Deletion
+from tallymq._shared.impacts import Impact
 from tallymq._shared.slips import futile_grant
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.access_keys import digest_of, generate_key
@@ -79,7 +80,9 @@ async def _ask_add_key(visit: Visit) -> Prompt | Done:
         return Done(_address(visit), f"No key was added: {name} has {KEYS_MAX} already. Delete one first.", "warn")
     plan = ["The new key is shown once. To rotate keys, move the programs to it and then delete the old one."]
     # A form that has made its key no longer has its basis, so a reload makes no other, even on another server.
-    return Prompt(f"Add a key for {name}", "Add key", _address(visit), plan, [_EXPIRY], {"name": name}, basis=key_ids)
+    return Prompt(
+        f"Add a key for {name}", "Add key", _address(visit), plan, [_EXPIRY], {"name": name}, impact=Impact(key_ids)
+    )
 
 
 async def _make_key(is_new_user: bool, visit: Visit) -> View:
@@ -196,7 +199,8 @@ async def _ask_delete(visit: Visit) -> Prompt:
         f"{counted(len(user.keys), 'access key')} and {counted(len(user.grants), 'grant')} will be deleted for good.",
         "Programs that use them are rejected at once, and the user's webhooks and mirrors stop.",
     ]
-    return replace(deletion_prompt(visit, "user", user.name, _address(visit), plan), basis=(user.created_time_ms, plan))
+    deletion = Deletion(plan, Impact((user.created_time_ms, plan)))
+    return deletion_prompt(visit, "user", user.name, _address(visit), deletion)
 
 
 async def _delete(visit: Visit) -> Done:
