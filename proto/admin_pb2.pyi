@@ -621,7 +621,7 @@ class UpdateGroupReply(_message.Message):
     def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ..., missing_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ResetGroupRequest(_message.Message):
-    __slots__ = ("group", "topic", "to", "time_ms", "offset", "queue", "reapply", "dry_run", "operator", "request_id", "until_time_ms", "until_offset", "planned_offsets")
+    __slots__ = ("group", "topic", "to", "time_ms", "offset", "queue", "reapply", "dry_run", "operator", "request_id", "until_time_ms", "until_offset", "planned_offsets", "include_overtaken")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
@@ -635,6 +635,7 @@ class ResetGroupRequest(_message.Message):
     UNTIL_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_OFFSET_FIELD_NUMBER: _ClassVar[int]
     PLANNED_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     to: ResetTo
@@ -648,7 +649,8 @@ class ResetGroupRequest(_message.Message):
     until_time_ms: int
     until_offset: int
     planned_offsets: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., to: _Optional[_Union[ResetTo, str]] = ..., time_ms: _Optional[int] = ..., offset: _Optional[int] = ..., queue: _Optional[int] = ..., reapply: bool = ..., dry_run: bool = ..., operator: _Optional[str] = ..., request_id: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., until_offset: _Optional[int] = ..., planned_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
+    include_overtaken: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., to: _Optional[_Union[ResetTo, str]] = ..., time_ms: _Optional[int] = ..., offset: _Optional[int] = ..., queue: _Optional[int] = ..., reapply: bool = ..., dry_run: bool = ..., operator: _Optional[str] = ..., request_id: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., until_offset: _Optional[int] = ..., planned_offsets: _Optional[_Iterable[int]] = ..., include_overtaken: bool = ...) -> None: ...
 
 class ResetGroupReply(_message.Message):
     __slots__ = ("reset", "queues")
@@ -681,7 +683,7 @@ class GroupReset(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., to: _Optional[str] = ..., by: _Optional[str] = ..., time_ms: _Optional[int] = ..., reapply: bool = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., finished: bool = ..., until: _Optional[str] = ...) -> None: ...
 
 class QueueReset(_message.Message):
-    __slots__ = ("queue", "first_offset", "end_offset", "floor_offset", "next_offset", "target_offset", "replayed", "skipped", "is_trimmed", "reapplied")
+    __slots__ = ("queue", "first_offset", "end_offset", "floor_offset", "next_offset", "target_offset", "replayed", "skipped", "is_trimmed", "reapplied", "overtaken")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
     END_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -692,6 +694,7 @@ class QueueReset(_message.Message):
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     IS_TRIMMED_FIELD_NUMBER: _ClassVar[int]
     REAPPLIED_FIELD_NUMBER: _ClassVar[int]
+    OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
     queue: int
     first_offset: int
     end_offset: int
@@ -702,7 +705,8 @@ class QueueReset(_message.Message):
     skipped: int
     is_trimmed: bool
     reapplied: int
-    def __init__(self, queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., target_offset: _Optional[int] = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., is_trimmed: bool = ..., reapplied: _Optional[int] = ...) -> None: ...
+    overtaken: int
+    def __init__(self, queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., target_offset: _Optional[int] = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., is_trimmed: bool = ..., reapplied: _Optional[int] = ..., overtaken: _Optional[int] = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
     __slots__ = ("after", "limit", "with_topics")
@@ -1049,7 +1053,7 @@ class TraceReply(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[_Union[TracedMessage, _Mapping]]] = ..., next: _Optional[bytes] = ..., scanned_count: _Optional[int] = ..., has_hidden: bool = ..., is_trimmed: bool = ..., purge_time_ms: _Optional[int] = ..., further_replies: _Optional[_Iterable[_Union[TraceReply, _Mapping]]] = ...) -> None: ...
 
 class TracedMessage(_message.Message):
-    __slots__ = ("message_id", "state", "topic", "queue", "offset", "time_ms", "key", "outbox_id", "producer_group", "transaction_id", "redriven", "may_be_redriven", "groups")
+    __slots__ = ("message_id", "state", "topic", "queue", "offset", "time_ms", "key", "outbox_id", "producer_group", "transaction_id", "redriven", "may_be_redriven", "groups", "keys")
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -1063,6 +1067,7 @@ class TracedMessage(_message.Message):
     REDRIVEN_FIELD_NUMBER: _ClassVar[int]
     MAY_BE_REDRIVEN_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
     message_id: bytes
     state: MessageState
     topic: str
@@ -1076,7 +1081,8 @@ class TracedMessage(_message.Message):
     redriven: bool
     may_be_redriven: bool
     groups: _containers.RepeatedCompositeFieldContainer[TracedDelivery]
-    def __init__(self, message_id: _Optional[bytes] = ..., state: _Optional[_Union[MessageState, str]] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., time_ms: _Optional[int] = ..., key: _Optional[bytes] = ..., outbox_id: _Optional[bytes] = ..., producer_group: _Optional[str] = ..., transaction_id: _Optional[bytes] = ..., redriven: bool = ..., may_be_redriven: bool = ..., groups: _Optional[_Iterable[_Union[TracedDelivery, _Mapping]]] = ...) -> None: ...
+    keys: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, message_id: _Optional[bytes] = ..., state: _Optional[_Union[MessageState, str]] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., time_ms: _Optional[int] = ..., key: _Optional[bytes] = ..., outbox_id: _Optional[bytes] = ..., producer_group: _Optional[str] = ..., transaction_id: _Optional[bytes] = ..., redriven: bool = ..., may_be_redriven: bool = ..., groups: _Optional[_Iterable[_Union[TracedDelivery, _Mapping]]] = ..., keys: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class TracedDelivery(_message.Message):
     __slots__ = ("group", "state", "attempts", "time_ms", "error", "detail", "paused", "redriven", "replay_epoch", "behind_key")
@@ -1125,20 +1131,34 @@ class ScannedMessage(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., message_id: _Optional[bytes] = ..., fate: _Optional[_Union[MessageFate, str]] = ..., visible_time_ms: _Optional[int] = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., outbox_id: _Optional[bytes] = ..., keys: _Optional[_Iterable[bytes]] = ..., repaired: bool = ...) -> None: ...
 
 class RedeliverMessagesRequest(_message.Message):
-    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "skip_held")
+    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "skip_held", "include_overtaken", "following")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
     SKIP_HELD_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
+    FOLLOWING_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     topic_id: int
     queue: int
     offsets: _containers.RepeatedScalarFieldContainer[int]
     skip_held: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., skip_held: bool = ...) -> None: ...
+    include_overtaken: bool
+    following: _containers.RepeatedCompositeFieldContainer[OffsetRange]
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., skip_held: bool = ..., include_overtaken: bool = ..., following: _Optional[_Iterable[_Union[OffsetRange, _Mapping]]] = ...) -> None: ...
+
+class OffsetRange(_message.Message):
+    __slots__ = ("queue", "first_offset", "end_offset")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    queue: int
+    first_offset: int
+    end_offset: int
+    def __init__(self, queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class RedeliverMessagesReply(_message.Message):
     __slots__ = ("count",)

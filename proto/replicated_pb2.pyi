@@ -19,7 +19,7 @@ class Entry(_message.Message):
     def __init__(self, format_version: _Optional[int] = ..., machine_version: _Optional[int] = ..., stamped_ms: _Optional[int] = ..., commands: _Optional[_Iterable[_Union[Command, _Mapping]]] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ("barrier", "publish", "prepare", "decide", "record_checks", "lease", "acknowledge", "negative_acknowledge", "extend", "expire", "create_topic", "delete_topic", "undelete_topic", "remove_topic", "ensure_queue", "drop_queue", "put_group", "confirm_delete", "trim_queue", "put_node", "begin_add", "join", "begin_remove", "begin_replace", "cancel_operation", "end_operation", "prepare_coordinator", "prepare_participant", "inquire", "resolve", "confirm", "raise_version", "delete_group", "drop_group", "drop_dead_letters", "release", "filtered_lease", "put_topic_policy", "join_group", "publish_once", "prepare_once", "publish_each", "prepare_each", "update_topic", "update_group", "expire_group", "forget_groups", "put_layout", "create_webhook", "update_webhook", "delete_webhook", "disable_webhook", "put_quotas", "delete_tenant", "cancel_delayed", "open_mqtt_session", "save_mqtt_session", "close_mqtt_session", "drop_mqtt_server", "retain_mqtt_message", "sweep_mqtt", "record_audit", "begin_reset", "end_reset", "reset_queue", "put_mirror", "delete_mirror", "store_copies", "advance_group", "commit_offset", "send_back", "lock_queue", "discard_dead_letters", "redrive_dead_letters", "redeliver", "create_user", "add_key", "delete_key", "delete_user", "change_grants", "set_auth_mode", "recover_administrator", "compact_dead_letters", "count_usage", "delete_mqtt_session", "suspend_user", "put_default_quotas", "ship", "fence_source", "step_time", "purge_queue", "purge_delayed", "retry_now", "leave_topic", "copy_departure", "copy_position")
+    __slots__ = ("barrier", "publish", "prepare", "decide", "record_checks", "lease", "acknowledge", "negative_acknowledge", "extend", "expire", "create_topic", "delete_topic", "undelete_topic", "remove_topic", "ensure_queue", "drop_queue", "put_group", "confirm_delete", "trim_queue", "put_node", "begin_add", "join", "begin_remove", "begin_replace", "cancel_operation", "end_operation", "prepare_coordinator", "prepare_participant", "inquire", "resolve", "confirm", "raise_version", "delete_group", "drop_group", "drop_dead_letters", "release", "filtered_lease", "put_topic_policy", "join_group", "publish_once", "prepare_once", "publish_each", "prepare_each", "update_topic", "update_group", "expire_group", "forget_groups", "put_layout", "create_webhook", "update_webhook", "delete_webhook", "disable_webhook", "put_quotas", "delete_tenant", "cancel_delayed", "open_mqtt_session", "save_mqtt_session", "close_mqtt_session", "drop_mqtt_server", "retain_mqtt_message", "sweep_mqtt", "record_audit", "begin_reset", "end_reset", "reset_queue", "put_mirror", "delete_mirror", "store_copies", "advance_group", "commit_offset", "send_back", "lock_queue", "discard_dead_letters", "redrive_dead_letters", "redeliver", "create_user", "add_key", "delete_key", "delete_user", "change_grants", "set_auth_mode", "recover_administrator", "compact_dead_letters", "count_usage", "delete_mqtt_session", "suspend_user", "put_default_quotas", "ship", "fence_source", "step_time", "purge_queue", "purge_delayed", "retry_now", "leave_topic", "copy_departure", "copy_position", "reapply_range")
     BARRIER_FIELD_NUMBER: _ClassVar[int]
     PUBLISH_FIELD_NUMBER: _ClassVar[int]
     PREPARE_FIELD_NUMBER: _ClassVar[int]
@@ -116,6 +116,7 @@ class Command(_message.Message):
     LEAVE_TOPIC_FIELD_NUMBER: _ClassVar[int]
     COPY_DEPARTURE_FIELD_NUMBER: _ClassVar[int]
     COPY_POSITION_FIELD_NUMBER: _ClassVar[int]
+    REAPPLY_RANGE_FIELD_NUMBER: _ClassVar[int]
     barrier: Barrier
     publish: Publish
     prepare: Prepare
@@ -212,7 +213,8 @@ class Command(_message.Message):
     leave_topic: LeaveTopic
     copy_departure: CopyDeparture
     copy_position: CopyPosition
-    def __init__(self, barrier: _Optional[_Union[Barrier, _Mapping]] = ..., publish: _Optional[_Union[Publish, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., record_checks: _Optional[_Union[RecordChecks, _Mapping]] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., acknowledge: _Optional[_Union[Acknowledge, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledge, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., remove_topic: _Optional[_Union[RemoveTopic, _Mapping]] = ..., ensure_queue: _Optional[_Union[EnsureQueue, _Mapping]] = ..., drop_queue: _Optional[_Union[DropQueue, _Mapping]] = ..., put_group: _Optional[_Union[PutGroup, _Mapping]] = ..., confirm_delete: _Optional[_Union[ConfirmDelete, _Mapping]] = ..., trim_queue: _Optional[_Union[TrimQueue, _Mapping]] = ..., put_node: _Optional[_Union[PutNode, _Mapping]] = ..., begin_add: _Optional[_Union[BeginAdd, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., begin_remove: _Optional[_Union[BeginRemove, _Mapping]] = ..., begin_replace: _Optional[_Union[BeginReplace, _Mapping]] = ..., cancel_operation: _Optional[_Union[CancelOperation, _Mapping]] = ..., end_operation: _Optional[_Union[EndOperation, _Mapping]] = ..., prepare_coordinator: _Optional[_Union[PrepareCoordinator, _Mapping]] = ..., prepare_participant: _Optional[_Union[PrepareParticipant, _Mapping]] = ..., inquire: _Optional[_Union[Inquire, _Mapping]] = ..., resolve: _Optional[_Union[Resolve, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., raise_version: _Optional[_Union[RaiseVersion, _Mapping]] = ..., delete_group: _Optional[_Union[DeleteGroup, _Mapping]] = ..., drop_group: _Optional[_Union[DropGroup, _Mapping]] = ..., drop_dead_letters: _Optional[_Union[DropDeadLetters, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., filtered_lease: _Optional[_Union[FilteredLease, _Mapping]] = ..., put_topic_policy: _Optional[_Union[PutTopicPolicy, _Mapping]] = ..., join_group: _Optional[_Union[JoinGroup, _Mapping]] = ..., publish_once: _Optional[_Union[PublishOnce, _Mapping]] = ..., prepare_once: _Optional[_Union[PrepareOnce, _Mapping]] = ..., publish_each: _Optional[_Union[PublishEach, _Mapping]] = ..., prepare_each: _Optional[_Union[PrepareEach, _Mapping]] = ..., update_topic: _Optional[_Union[UpdateTopic, _Mapping]] = ..., update_group: _Optional[_Union[UpdateGroup, _Mapping]] = ..., expire_group: _Optional[_Union[ExpireGroup, _Mapping]] = ..., forget_groups: _Optional[_Union[ForgetGroups, _Mapping]] = ..., put_layout: _Optional[_Union[PutLayout, _Mapping]] = ..., create_webhook: _Optional[_Union[CreateWebhook, _Mapping]] = ..., update_webhook: _Optional[_Union[UpdateWebhook, _Mapping]] = ..., delete_webhook: _Optional[_Union[DeleteWebhook, _Mapping]] = ..., disable_webhook: _Optional[_Union[DisableWebhook, _Mapping]] = ..., put_quotas: _Optional[_Union[PutQuotas, _Mapping]] = ..., delete_tenant: _Optional[_Union[DeleteTenant, _Mapping]] = ..., cancel_delayed: _Optional[_Union[CancelDelayed, _Mapping]] = ..., open_mqtt_session: _Optional[_Union[OpenMqttSession, _Mapping]] = ..., save_mqtt_session: _Optional[_Union[SaveMqttSession, _Mapping]] = ..., close_mqtt_session: _Optional[_Union[CloseMqttSession, _Mapping]] = ..., drop_mqtt_server: _Optional[_Union[DropMqttServer, _Mapping]] = ..., retain_mqtt_message: _Optional[_Union[RetainMqttMessage, _Mapping]] = ..., sweep_mqtt: _Optional[_Union[SweepMqtt, _Mapping]] = ..., record_audit: _Optional[_Union[RecordAudit, _Mapping]] = ..., begin_reset: _Optional[_Union[BeginReset, _Mapping]] = ..., end_reset: _Optional[_Union[EndReset, _Mapping]] = ..., reset_queue: _Optional[_Union[ResetQueue, _Mapping]] = ..., put_mirror: _Optional[_Union[PutMirror, _Mapping]] = ..., delete_mirror: _Optional[_Union[DeleteMirror, _Mapping]] = ..., store_copies: _Optional[_Union[StoreCopies, _Mapping]] = ..., advance_group: _Optional[_Union[AdvanceGroup, _Mapping]] = ..., commit_offset: _Optional[_Union[CommitOffset, _Mapping]] = ..., send_back: _Optional[_Union[SendBack, _Mapping]] = ..., lock_queue: _Optional[_Union[LockQueue, _Mapping]] = ..., discard_dead_letters: _Optional[_Union[DiscardDeadLetters, _Mapping]] = ..., redrive_dead_letters: _Optional[_Union[RedriveDeadLetters, _Mapping]] = ..., redeliver: _Optional[_Union[Redeliver, _Mapping]] = ..., create_user: _Optional[_Union[CreateUser, _Mapping]] = ..., add_key: _Optional[_Union[AddKey, _Mapping]] = ..., delete_key: _Optional[_Union[DeleteKey, _Mapping]] = ..., delete_user: _Optional[_Union[DeleteUser, _Mapping]] = ..., change_grants: _Optional[_Union[ChangeGrants, _Mapping]] = ..., set_auth_mode: _Optional[_Union[SetAuthMode, _Mapping]] = ..., recover_administrator: _Optional[_Union[RecoverAdministrator, _Mapping]] = ..., compact_dead_letters: _Optional[_Union[CompactDeadLetters, _Mapping]] = ..., count_usage: _Optional[_Union[CountUsage, _Mapping]] = ..., delete_mqtt_session: _Optional[_Union[DeleteMqttSession, _Mapping]] = ..., suspend_user: _Optional[_Union[SuspendUser, _Mapping]] = ..., put_default_quotas: _Optional[_Union[PutDefaultQuotas, _Mapping]] = ..., ship: _Optional[_Union[Ship, _Mapping]] = ..., fence_source: _Optional[_Union[FenceSource, _Mapping]] = ..., step_time: _Optional[_Union[StepTime, _Mapping]] = ..., purge_queue: _Optional[_Union[PurgeQueue, _Mapping]] = ..., purge_delayed: _Optional[_Union[PurgeDelayed, _Mapping]] = ..., retry_now: _Optional[_Union[RetryNow, _Mapping]] = ..., leave_topic: _Optional[_Union[LeaveTopic, _Mapping]] = ..., copy_departure: _Optional[_Union[CopyDeparture, _Mapping]] = ..., copy_position: _Optional[_Union[CopyPosition, _Mapping]] = ...) -> None: ...
+    reapply_range: ReapplyRange
+    def __init__(self, barrier: _Optional[_Union[Barrier, _Mapping]] = ..., publish: _Optional[_Union[Publish, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., record_checks: _Optional[_Union[RecordChecks, _Mapping]] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., acknowledge: _Optional[_Union[Acknowledge, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledge, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., create_topic: _Optional[_Union[CreateTopic, _Mapping]] = ..., delete_topic: _Optional[_Union[DeleteTopic, _Mapping]] = ..., undelete_topic: _Optional[_Union[UndeleteTopic, _Mapping]] = ..., remove_topic: _Optional[_Union[RemoveTopic, _Mapping]] = ..., ensure_queue: _Optional[_Union[EnsureQueue, _Mapping]] = ..., drop_queue: _Optional[_Union[DropQueue, _Mapping]] = ..., put_group: _Optional[_Union[PutGroup, _Mapping]] = ..., confirm_delete: _Optional[_Union[ConfirmDelete, _Mapping]] = ..., trim_queue: _Optional[_Union[TrimQueue, _Mapping]] = ..., put_node: _Optional[_Union[PutNode, _Mapping]] = ..., begin_add: _Optional[_Union[BeginAdd, _Mapping]] = ..., join: _Optional[_Union[Join, _Mapping]] = ..., begin_remove: _Optional[_Union[BeginRemove, _Mapping]] = ..., begin_replace: _Optional[_Union[BeginReplace, _Mapping]] = ..., cancel_operation: _Optional[_Union[CancelOperation, _Mapping]] = ..., end_operation: _Optional[_Union[EndOperation, _Mapping]] = ..., prepare_coordinator: _Optional[_Union[PrepareCoordinator, _Mapping]] = ..., prepare_participant: _Optional[_Union[PrepareParticipant, _Mapping]] = ..., inquire: _Optional[_Union[Inquire, _Mapping]] = ..., resolve: _Optional[_Union[Resolve, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., raise_version: _Optional[_Union[RaiseVersion, _Mapping]] = ..., delete_group: _Optional[_Union[DeleteGroup, _Mapping]] = ..., drop_group: _Optional[_Union[DropGroup, _Mapping]] = ..., drop_dead_letters: _Optional[_Union[DropDeadLetters, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., filtered_lease: _Optional[_Union[FilteredLease, _Mapping]] = ..., put_topic_policy: _Optional[_Union[PutTopicPolicy, _Mapping]] = ..., join_group: _Optional[_Union[JoinGroup, _Mapping]] = ..., publish_once: _Optional[_Union[PublishOnce, _Mapping]] = ..., prepare_once: _Optional[_Union[PrepareOnce, _Mapping]] = ..., publish_each: _Optional[_Union[PublishEach, _Mapping]] = ..., prepare_each: _Optional[_Union[PrepareEach, _Mapping]] = ..., update_topic: _Optional[_Union[UpdateTopic, _Mapping]] = ..., update_group: _Optional[_Union[UpdateGroup, _Mapping]] = ..., expire_group: _Optional[_Union[ExpireGroup, _Mapping]] = ..., forget_groups: _Optional[_Union[ForgetGroups, _Mapping]] = ..., put_layout: _Optional[_Union[PutLayout, _Mapping]] = ..., create_webhook: _Optional[_Union[CreateWebhook, _Mapping]] = ..., update_webhook: _Optional[_Union[UpdateWebhook, _Mapping]] = ..., delete_webhook: _Optional[_Union[DeleteWebhook, _Mapping]] = ..., disable_webhook: _Optional[_Union[DisableWebhook, _Mapping]] = ..., put_quotas: _Optional[_Union[PutQuotas, _Mapping]] = ..., delete_tenant: _Optional[_Union[DeleteTenant, _Mapping]] = ..., cancel_delayed: _Optional[_Union[CancelDelayed, _Mapping]] = ..., open_mqtt_session: _Optional[_Union[OpenMqttSession, _Mapping]] = ..., save_mqtt_session: _Optional[_Union[SaveMqttSession, _Mapping]] = ..., close_mqtt_session: _Optional[_Union[CloseMqttSession, _Mapping]] = ..., drop_mqtt_server: _Optional[_Union[DropMqttServer, _Mapping]] = ..., retain_mqtt_message: _Optional[_Union[RetainMqttMessage, _Mapping]] = ..., sweep_mqtt: _Optional[_Union[SweepMqtt, _Mapping]] = ..., record_audit: _Optional[_Union[RecordAudit, _Mapping]] = ..., begin_reset: _Optional[_Union[BeginReset, _Mapping]] = ..., end_reset: _Optional[_Union[EndReset, _Mapping]] = ..., reset_queue: _Optional[_Union[ResetQueue, _Mapping]] = ..., put_mirror: _Optional[_Union[PutMirror, _Mapping]] = ..., delete_mirror: _Optional[_Union[DeleteMirror, _Mapping]] = ..., store_copies: _Optional[_Union[StoreCopies, _Mapping]] = ..., advance_group: _Optional[_Union[AdvanceGroup, _Mapping]] = ..., commit_offset: _Optional[_Union[CommitOffset, _Mapping]] = ..., send_back: _Optional[_Union[SendBack, _Mapping]] = ..., lock_queue: _Optional[_Union[LockQueue, _Mapping]] = ..., discard_dead_letters: _Optional[_Union[DiscardDeadLetters, _Mapping]] = ..., redrive_dead_letters: _Optional[_Union[RedriveDeadLetters, _Mapping]] = ..., redeliver: _Optional[_Union[Redeliver, _Mapping]] = ..., create_user: _Optional[_Union[CreateUser, _Mapping]] = ..., add_key: _Optional[_Union[AddKey, _Mapping]] = ..., delete_key: _Optional[_Union[DeleteKey, _Mapping]] = ..., delete_user: _Optional[_Union[DeleteUser, _Mapping]] = ..., change_grants: _Optional[_Union[ChangeGrants, _Mapping]] = ..., set_auth_mode: _Optional[_Union[SetAuthMode, _Mapping]] = ..., recover_administrator: _Optional[_Union[RecoverAdministrator, _Mapping]] = ..., compact_dead_letters: _Optional[_Union[CompactDeadLetters, _Mapping]] = ..., count_usage: _Optional[_Union[CountUsage, _Mapping]] = ..., delete_mqtt_session: _Optional[_Union[DeleteMqttSession, _Mapping]] = ..., suspend_user: _Optional[_Union[SuspendUser, _Mapping]] = ..., put_default_quotas: _Optional[_Union[PutDefaultQuotas, _Mapping]] = ..., ship: _Optional[_Union[Ship, _Mapping]] = ..., fence_source: _Optional[_Union[FenceSource, _Mapping]] = ..., step_time: _Optional[_Union[StepTime, _Mapping]] = ..., purge_queue: _Optional[_Union[PurgeQueue, _Mapping]] = ..., purge_delayed: _Optional[_Union[PurgeDelayed, _Mapping]] = ..., retry_now: _Optional[_Union[RetryNow, _Mapping]] = ..., leave_topic: _Optional[_Union[LeaveTopic, _Mapping]] = ..., copy_departure: _Optional[_Union[CopyDeparture, _Mapping]] = ..., copy_position: _Optional[_Union[CopyPosition, _Mapping]] = ..., reapply_range: _Optional[_Union[ReapplyRange, _Mapping]] = ...) -> None: ...
 
 class Configuration(_message.Message):
     __slots__ = ("format_version", "voters", "learners")
@@ -1279,7 +1281,7 @@ class DeleteTenant(_message.Message):
     def __init__(self, subject: _Optional[str] = ...) -> None: ...
 
 class Reset(_message.Message):
-    __slots__ = ("topic", "to", "by", "request_id", "reapply", "replayed", "skipped", "time_ms", "like", "until")
+    __slots__ = ("topic", "to", "by", "request_id", "reapply", "replayed", "skipped", "time_ms", "like", "until", "appends", "include_overtaken", "spares_unread")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
@@ -1290,6 +1292,9 @@ class Reset(_message.Message):
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     LIKE_FIELD_NUMBER: _ClassVar[int]
     UNTIL_FIELD_NUMBER: _ClassVar[int]
+    APPENDS_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
+    SPARES_UNREAD_FIELD_NUMBER: _ClassVar[int]
     topic: str
     to: str
     by: str
@@ -1300,7 +1305,10 @@ class Reset(_message.Message):
     time_ms: int
     like: str
     until: str
-    def __init__(self, topic: _Optional[str] = ..., to: _Optional[str] = ..., by: _Optional[str] = ..., request_id: _Optional[str] = ..., reapply: bool = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., time_ms: _Optional[int] = ..., like: _Optional[str] = ..., until: _Optional[str] = ...) -> None: ...
+    appends: bool
+    include_overtaken: bool
+    spares_unread: bool
+    def __init__(self, topic: _Optional[str] = ..., to: _Optional[str] = ..., by: _Optional[str] = ..., request_id: _Optional[str] = ..., reapply: bool = ..., replayed: _Optional[int] = ..., skipped: _Optional[int] = ..., time_ms: _Optional[int] = ..., like: _Optional[str] = ..., until: _Optional[str] = ..., appends: bool = ..., include_overtaken: bool = ..., spares_unread: bool = ...) -> None: ...
 
 class QueueTarget(_message.Message):
     __slots__ = ("queue", "offset", "until_offset")
@@ -1379,7 +1387,7 @@ class EndReset(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., reset_ms: _Optional[int] = ...) -> None: ...
 
 class ResetQueue(_message.Message):
-    __slots__ = ("group", "deletion", "topic", "topic_id", "queue", "offset", "reset_ms", "reapply", "limit", "until_offset")
+    __slots__ = ("group", "deletion", "topic", "topic_id", "queue", "offset", "reset_ms", "reapply", "limit", "until_offset", "spares_unread")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     DELETION_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -1390,6 +1398,7 @@ class ResetQueue(_message.Message):
     REAPPLY_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     UNTIL_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    SPARES_UNREAD_FIELD_NUMBER: _ClassVar[int]
     group: str
     deletion: int
     topic: str
@@ -1400,7 +1409,38 @@ class ResetQueue(_message.Message):
     reapply: bool
     limit: int
     until_offset: int
-    def __init__(self, group: _Optional[str] = ..., deletion: _Optional[int] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., reset_ms: _Optional[int] = ..., reapply: bool = ..., limit: _Optional[int] = ..., until_offset: _Optional[int] = ...) -> None: ...
+    spares_unread: bool
+    def __init__(self, group: _Optional[str] = ..., deletion: _Optional[int] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., reset_ms: _Optional[int] = ..., reapply: bool = ..., limit: _Optional[int] = ..., until_offset: _Optional[int] = ..., spares_unread: bool = ...) -> None: ...
+
+class ReapplyRange(_message.Message):
+    __slots__ = ("group", "deletion", "topic", "topic_id", "queue", "offset", "reset_ms", "first_offset", "until_offset", "next_offset", "offsets", "checked_offsets", "overtaken")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    DELETION_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    RESET_MS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    NEXT_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    CHECKED_OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    deletion: int
+    topic: str
+    topic_id: int
+    queue: int
+    offset: int
+    reset_ms: int
+    first_offset: int
+    until_offset: int
+    next_offset: int
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    checked_offsets: _containers.RepeatedScalarFieldContainer[int]
+    overtaken: int
+    def __init__(self, group: _Optional[str] = ..., deletion: _Optional[int] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., reset_ms: _Optional[int] = ..., first_offset: _Optional[int] = ..., until_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., checked_offsets: _Optional[_Iterable[int]] = ..., overtaken: _Optional[int] = ...) -> None: ...
 
 class CopyPosition(_message.Message):
     __slots__ = ("group", "deletion", "topic", "topic_id", "queue", "offset", "reset_ms", "like")
@@ -1519,7 +1559,7 @@ class RedriveDeadLetters(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., key_hashes: _Optional[_Iterable[int]] = ..., redrive_id: _Optional[int] = ..., checked_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Redeliver(_message.Message):
-    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "redrive_id", "marks_repair", "skip_held")
+    __slots__ = ("group", "topic", "topic_id", "queue", "offsets", "redrive_id", "marks_repair", "skip_held", "checked_offsets")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
@@ -1528,6 +1568,7 @@ class Redeliver(_message.Message):
     REDRIVE_ID_FIELD_NUMBER: _ClassVar[int]
     MARKS_REPAIR_FIELD_NUMBER: _ClassVar[int]
     SKIP_HELD_FIELD_NUMBER: _ClassVar[int]
+    CHECKED_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     topic_id: int
@@ -1536,7 +1577,8 @@ class Redeliver(_message.Message):
     redrive_id: int
     marks_repair: bool
     skip_held: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., redrive_id: _Optional[int] = ..., marks_repair: bool = ..., skip_held: bool = ...) -> None: ...
+    checked_offsets: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., topic_id: _Optional[int] = ..., queue: _Optional[int] = ..., offsets: _Optional[_Iterable[int]] = ..., redrive_id: _Optional[int] = ..., marks_repair: bool = ..., skip_held: bool = ..., checked_offsets: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class DropDeadLetters(_message.Message):
     __slots__ = ("group", "topic", "topic_id", "queue", "until_ms", "limit")

@@ -1,8 +1,11 @@
 """Tells which dead letters a later message of their key has overtaken, for the server and `memory://`.
 
+A repair appends finished messages again, and they follow the same rule. This module calls them letters too.
+
 A redrive appends a dead letter to its queue. So the letter is *overtaken* if the group has handled a later message of
 its key, or will get one first: a message that is acknowledged, in flight or waiting. A later message does not count if
-an operator's filter excludes it, if the group has skipped it, if it is not visible yet, or if it is a dead letter.
+an operator's filter excludes it, if the group has skipped it, if it is not visible yet, or if it is a dead letter. Nor
+does a finished message that the same repair appends afterwards.
 
 "Later" compares the *origins* of two messages: the positions at which they first became visible. A redrive gives a
 message a new offset, but not a new origin.
@@ -17,6 +20,7 @@ also miss topics without key order, whose keys the state machine never sees.
 from __future__ import annotations
 
 import struct
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -28,10 +32,11 @@ from msgspec.structs import replace
 from tallymq.proto.broker_logic.filters import passes
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.txn.consumption import unhandled
+from tallymq.txn.consumption.dead_letter import record_at
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter
 from tallymq.txn.consumption.growth import family_of
-from tallymq.txn.consumption.in_flight import entries_at, is_for, spanning
+from tallymq.txn.consumption.in_flight import entries_at, is_for, spanning, unfinished_bits
 from tallymq.txn.consumption.redrive import dead_bits
 from tallymq.txn.messages.queue import offset_at
 from tallymq.txn.model import bits, keys
@@ -39,7 +44,7 @@ from tallymq.txn.model.answers import DeadLetterInfo, TopicInfo
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import CursorState, DeadState, GroupState, QueueEntry, QueueState
-from tallymq.txn.model.types import PRIORITIES, Overtaken, Reference, View
+from tallymq.txn.model.types import PRIORITIES, Overtaken, Reference, Struct, View
 from tallymq.txn.queries import stored
 
 MATCHES_MAX = 200_000
@@ -66,6 +71,14 @@ class Replica(Protocol):
 
     def read(self, reference: Reference) -> bytes:
         """Return a stored batch."""
+
+
+class Finished(Struct, frozen=True):
+    """A message that the group has finished, and that a repair is about to append again."""
+
+    queue: int
+    offset: int
+    overtaken: Overtaken = Overtaken.UNKNOWN
 
 
 class _Position(NamedTuple):
@@ -101,18 +114,26 @@ class _GoneError(Exception):
     """The topic was deleted during the check."""
 
 
-class Check:
-    """Checks some dead letters of one group on one queue.
+class Check[Item: (DeadLetterInfo, Finished) = DeadLetterInfo]:
+    """Checks some dead letters or finished messages of one group on one queue.
 
     `replicas` has the shards that can be read, by number. A letter whose key may be on another shard is unknown.
+    `repaired` has, by queue, the offsets whose finished messages the repair appends with these or after them.
 
     Run `steps` for as long as there is time, and then call `marked`. The state may change between two steps.
     """
 
     def __init__(
-        self, replicas: Mapping[int, Replica], topic: TopicInfo, group: str, letters: Sequence[DeadLetterInfo]
+        self,
+        replicas: Mapping[int, Replica],
+        topic: TopicInfo,
+        group: str,
+        letters: Sequence[Item],
+        repaired: Mapping[int, unhandled.Ranges] | None = None,
     ) -> None:
-        self._queues, self._infos = _Queues(replicas, topic, group), letters
+        self._queues = _Queues(replicas, topic, group)
+        self._infos: Sequence[Item] = letters
+        self._repaired = repaired or {}
         self._letters: dict[int, _Letter] = {}
         """The letters that have a key, by their index in `letters`."""
         self._keyless: set[int] = set()
@@ -135,7 +156,7 @@ class Check:
         except _GoneError:
             return
 
-    def marked(self, *, redriven_together: bool = False) -> list[DeadLetterInfo]:
+    def marked(self, *, redriven_together: bool = False) -> list[Item]:
         """Return the letters, each with its verdict.
 
         A redrive appends the letters of a queue in the order of their offsets. If they are `redriven_together`, a
@@ -156,31 +177,32 @@ class Check:
         return [replace(info, overtaken=verdict) for info, verdict in zip(self._infos, verdicts, strict=True)]
 
     def checked_offsets(self) -> tuple[int, ...]:
-        """Return `RedriveDeadLetters.checked_offsets`. It is empty without key order."""
+        """Return the `checked_offsets` of the command that appends the letters. It is empty without key order."""
         return tuple(
             min([scan.ends[queue] for scan in self._scans if queue in scan.ends], default=_NO_OFFSET)
             for queue in self._family
         )
 
-    def _load(self, index: int, info: DeadLetterInfo) -> None:
+    def _load(self, index: int, info: Item) -> None:
         """Look up a letter's key and position. A letter that is gone or cannot be read keeps the verdict UNKNOWN."""
         queues = self._queues
-        draft = queues.draft(info.queue)
-        key = keys.dead_key(queues.cursor_id(draft, info.queue), info.offset)
-        for _, dead in spanning(draft, key, info.offset + 1, DeadState):
-            if (records := queues.records(info.queue, info.reference)) is None:
-                return
-            if not records[info.record].key:
-                self._keyless.add(index)
-                return
-            key_hash = xxhash.xxh64_intdigest(records[info.record].key)
-            position = _position(info.queue, dead.entry, info.offset, info.record)
-            origin = position if dead.entry.redrive is None else None
-            identity = info.instance, info.sequence, info.position
-            self._letters[index] = _Letter(identity, key_hash, queues.homes(key_hash, info.queue), position, origin)
+        if (entry := queues.entry_of(info)) is None:
+            return
+        source = entry.source
+        record = record_at(entry, info.offset)
+        if (records := queues.records(info.queue, source.reference)) is None:
+            return
+        if not records[record].key:
+            self._keyless.add(index)
+            return
+        key_hash = xxhash.xxh64_intdigest(records[record].key)
+        position = _position(info.queue, entry, info.offset, record)
+        origin = position if entry.redrive is None else None
+        identity = source.instance, source.sequence, source.first_position + record
+        self._letters[index] = _Letter(identity, key_hash, queues.homes(key_hash, info.queue), position, origin)
 
     def _scan(self, letters: Sequence[_Letter]) -> Iterator[None]:
-        self._scans.append(scan := _Scan(self._queues, letters))
+        self._scans.append(scan := _Scan(self._queues, letters, self._repaired))
         yield from scan.steps()
 
     def _find_origins(self, letters: Sequence[_Letter]) -> Iterator[None]:
@@ -273,6 +295,15 @@ class _Queues:
             self._queue_counts.add(state.split.queue_count)
         return family_of(state, queue)
 
+    def entry_of(self, letter: DeadLetterInfo | Finished) -> QueueEntry | None:
+        """Return the entry that holds a letter, unless it is gone. A dead letter's copy outlives retention."""
+        draft = self.draft(letter.queue)
+        if isinstance(letter, Finished):
+            entry = next(entries_at(draft, self.queue_id(letter.queue), letter.offset), None)
+            return entry if entry is not None and entry.first_offset <= letter.offset else None
+        key = keys.dead_key(self.cursor_id(draft, letter.queue), letter.offset)
+        return next((dead.entry for _, dead in spanning(draft, key, letter.offset + 1, DeadState)), None)
+
     def records(self, queue: int, reference: Reference) -> Sequence[Record] | None:
         """Return the records of a batch, or None if it cannot be read."""
         shard = self._shard_of(queue)
@@ -322,6 +353,10 @@ class _Consumption:
         end = entry.first_offset + entry.count
         return dead_bits(self._draft, self._cursor_id, self._cursor, entry.first_offset, end)
 
+    def is_finished(self, offset: int) -> bool:
+        """Return whether a message neither waits nor is in flight."""
+        return not unfinished_bits(self._draft, self._cursor_id, self._cursor, offset, offset + 1)
+
     def overtakes(self, entry: QueueEntry, offset: int, record: int, *, is_dead: bool) -> Overtaken:
         """Return whether the group has handled a message, or will."""
         cursor = self._cursor
@@ -344,14 +379,18 @@ class _Consumption:
 
 
 def _is_in(ranges: unhandled.Ranges, offset: int) -> bool:
-    return any(first <= offset < end for first, end in ranges)
+    following = bisect_right(ranges, offset, key=lambda each: each[0])
+    return following > 0 and offset < ranges[following - 1][1]
 
 
 class _Scan:
     """Reads from the origins of some letters to the ends of their keys' queues."""
 
-    def __init__(self, queues: _Queues, letters: Iterable[_Letter]) -> None:
+    def __init__(self, queues: _Queues, letters: Iterable[_Letter], repaired: Mapping[int, unhandled.Ranges]) -> None:
         self._queues = queues
+        self._repaired = repaired
+        self._comes_after: dict[_Id, bool] = {}
+        """For each message that the repair appends too, whether the group gets it only after the letters."""
         self._letters = [(each, each.origin) for each in letters if each.origin is not None]
         self._open_keys: dict[int, list[_Position]] = {}
         """The origins of the letters, by key hash. A key is removed once all its letters are certainly overtaken."""
@@ -374,8 +413,9 @@ class _Scan:
     def verdicts(self) -> dict[_Position, Overtaken]:
         """Return the verdict on each letter, by its position."""
         latest: dict[tuple[int, int, Overtaken], _Position] = {}
-        for key_hash, origin, overtakes in self._messages.values():
-            latest[key_hash, origin.queue, overtakes] = origin
+        for identity, (key_hash, origin, overtakes) in self._messages.items():
+            if not self._comes_after.get(identity):
+                latest[key_hash, origin.queue, overtakes] = origin
         found = {}
         for letter, origin in self._letters:
             is_seen = not letter.is_origin_removed and all(each in self.ends for each in letter.homes)
@@ -443,10 +483,13 @@ class _Scan:
             offset = entry.first_offset + rank
             identity = source.instance, source.sequence, source.first_position + record
             overtakes = consumption.overtakes(entry, offset, record, is_dead=bool(dead >> rank & 1))
+            if identity in self._comes_after or _is_in(self._repaired.get(queue, ()), offset):
+                # A copy that still waits is delivered first, and the inbox then skips the repair's copy.
+                self._comes_after[identity] = consumption.is_finished(offset)
             if entry.redrive is None:
                 origin = _position(queue, entry, offset, record)
                 self._messages[identity] = _Message(key_hash, origin, overtakes)
-                if is_last_offset and overtakes is Overtaken.YES:
+                if is_last_offset and overtakes is Overtaken.YES and not self._comes_after.get(identity):
                     self._close_key(key_hash, origin)
             # A repair that fails does not undo the first delivery, which the group had finished.
             elif identity in self._messages and (overtakes is Overtaken.YES or not entry.redrive.repair_ms):

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -13,14 +14,17 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import Filter, matcher_of
 from tallymq.proto.broker_logic.model import encode_id
-from tallymq.proto.broker_logic.validation import LIMIT_MAX, TIME_MS_MAX, check_name, check_range
+from tallymq.proto.broker_logic.overtaking import Check, Finished, Replica
+from tallymq.proto.broker_logic.validation import LIMIT_MAX, TIME_MS_MAX, check_items, check_name, check_range
 from tallymq.proto.headers import outbox_id
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
+from tallymq.txn.consumption import unhandled
 from tallymq.txn.model import bits
+from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Redeliver
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import NO_PURGES, QueueEntry
-from tallymq.txn.model.types import Reference, View
+from tallymq.txn.model.types import Overtaken, Reference, View
 from tallymq.txn.queries import lookup, resets
 from tallymq.txn.queries.progress import Fates, Progress, progress
 
@@ -32,6 +36,8 @@ KEY_BYTES_MAX = 1 << 20
 STEP, STEP_BYTES = 256, 3 << 20
 """What is read without yielding."""
 OFFSET_MAX = (1 << 63) - 1
+FOLLOWING_MAX = 4_096
+"""The most ranges in `RedeliverMessagesRequest.following`."""
 
 
 class Scan(Struct, frozen=True):
@@ -55,6 +61,9 @@ class Redelivery(Struct, frozen=True):
     queue: int
     offsets: tuple[int, ...]
     skip_held: bool = False
+    include_overtaken: bool = False
+    following: tuple[tuple[int, int, int], ...] = ()
+    """Each is a queue, a first offset and an end."""
 
 
 class ScannedMessage(Struct, array_like=True, gc=False):
@@ -99,9 +108,9 @@ def scan_of(request: pb.ScanGroupRequest) -> Scan:
 
 def redelivery_of(request: pb.RedeliverMessagesRequest) -> Redelivery:
     """Decode a request."""
-    return Redelivery(
-        request.group, request.topic, request.topic_id, request.queue, tuple(request.offsets), request.skip_held
-    )
+    place = request.group, request.topic, request.topic_id, request.queue
+    following = tuple((each.queue, each.first_offset, each.end_offset) for each in request.following)
+    return Redelivery(*place, tuple(request.offsets), request.skip_held, request.include_overtaken, following)
 
 
 def check_scan(request: Scan) -> None:
@@ -117,7 +126,28 @@ def redeliver_command(request: Redelivery) -> Redeliver:
     check_name(request.topic, "topic")
     check_range(len(request.offsets), 1, LIMIT_MAX, "the number of offsets")
     check_range(max(request.offsets), 0, OFFSET_MAX, "offsets")
-    return Redeliver(**structs.asdict(request), redrive_id=secrets.randbits(63) + 1, marks_repair=True)
+    check_items(len(request.following), 0, FOLLOWING_MAX, "following")
+    place = request.group, request.topic, request.topic_id, request.queue
+    return Redeliver(*place, request.offsets, secrets.randbits(63) + 1, marks_repair=True, skip_held=request.skip_held)
+
+
+def repair_check(
+    replica: Replica, topic: TopicInfo, command: Redeliver, following: Iterable[tuple[int, int, int]]
+) -> Check[Finished]:
+    """Return the check of a command's messages, on a key-ordered topic. `following` is as in `Redelivery`."""
+    offsets = sorted(set(command.offsets))
+    ranges = defaultdict[int, list[tuple[int, int]]](list)
+    for queue, first, end in (*following, *((command.queue, each, each + 1) for each in offsets)):
+        ranges[queue].append((first, end))
+    repaired = {queue: unhandled.merged(each) for queue, each in ranges.items()}
+    messages = [Finished(command.queue, each) for each in offsets]
+    return Check({topic.queue_shards[command.queue]: replica}, topic, command.group, messages, repaired)
+
+
+def without_overtaken(command: Redeliver, check: Check[Finished]) -> Redeliver:
+    """Return a command for only those messages that its check has found not to be overtaken."""
+    kept = tuple(each.offset for each in check.marked(redriven_together=True) if each.overtaken is Overtaken.NO)
+    return structs.replace(command, offsets=kept, checked_offsets=check.checked_offsets())
 
 
 def scanned_reply(scanned: Scanned) -> pb.ScanGroupReply:
@@ -135,8 +165,10 @@ class Scanner:
         self._view, self._read, self._request = view, read, request
         self._read_bytes = self._key_bytes = 0
         self.scanned = Scanned()
+        self.filtered: set[int] = set()
+        """The listed offsets that the group's filter rejects, whatever their fate."""
 
-    def run(self, topic_id: int, time_ms: int) -> Iterator[None]:
+    def run(self, topic_id: int, time_ms: int, offsets_max: int | None = None) -> Iterator[None]:
         """Fill `scanned`, yielding after each step. The state may change between steps. Raises Refused."""
         request, now = self._request, self._progress(topic_id)
         queue, since_ms = now.queue, request.since_time_ms
@@ -158,7 +190,7 @@ class Scanner:
             purged_delayed=purges.delayed,
             purged_until_time_ms=max(purges.visible_ms, purges.published_ms),
         )
-        until = min(scanned.stop_offset, start + OFFSETS_MAX)
+        until = min(scanned.stop_offset, start + (offsets_max or OFFSETS_MAX))
         while scanned.next_offset < until and self._read_bytes < READ_BYTES_MAX and self._key_bytes < KEY_BYTES_MAX:
             now = self._progress(topic_id)
             if now.queue.first_offset > scanned.next_offset:
@@ -190,6 +222,8 @@ class Scanner:
             for offset, number in _numbers(entry, first, end):
                 record = None if records is None else records[number]
                 is_filtered = not (record is None or matcher is None or is_redriven or matcher(record))
+                if is_filtered:
+                    self.filtered.add(offset)
                 self.scanned.messages.append(
                     ScannedMessage(
                         offset,
@@ -210,9 +244,14 @@ class Scanner:
         return RecordBatch.FromString(self._read(reference)).records
 
     def _keys(self, record: Record) -> list[bytes]:
-        found = [each for each in (record.key, *(key.encode() for key in record.keys)) if each]
+        found = keys_of(record)
         self._key_bytes += sum(map(len, found))
         return found
+
+
+def keys_of(record: Record) -> list[bytes]:
+    """Return the key and the search keys of a record, which a sender's business keys are compared with."""
+    return [each for each in (record.key, *(key.encode() for key in record.keys)) if each]
 
 
 def _numbers(entry: QueueEntry, first: int, end: int) -> Iterator[tuple[int, int]]:

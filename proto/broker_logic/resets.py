@@ -49,6 +49,7 @@ class ResetRequest:
     until_time_ms: int = 0
     until_offset: int = 0
     planned_offsets: tuple[int, ...] = ()
+    include_overtaken: bool = False
 
     @property
     def target(self) -> tuple[int, int]:
@@ -57,7 +58,7 @@ class ResetRequest:
 
     @property
     def bound(self) -> tuple[int, int] | None:
-        """The offset and the time at which the replay epoch ends, if the request gives one."""
+        """The offset and the time at which the range ends, if only a range is reapplied."""
         return (self.until_offset, self.until_time_ms) if self.until_offset or self.until_time_ms else None
 
 
@@ -97,6 +98,8 @@ def check_reset(request: ResetRequest, now_ms: int) -> None:
         raise Refused(Error.OUT_OF_RANGE, "planned_offsets is only for a reset to the end, without reapply")
     if request.bound:
         _check_bound(request, now_ms)
+    elif request.include_overtaken:
+        raise Refused(Error.OUT_OF_RANGE, "include_overtaken is only for a range, so it needs until")
 
 
 def _check_bound(request: ResetRequest, now_ms: int) -> None:
@@ -141,8 +144,25 @@ def queues_to_reset(request: ResetRequest, topic: TopicInfo) -> Sequence[int]:
 
 
 def bounded(plans: Sequence[QueuePlan], to_bound: Sequence[QueuePlan]) -> list[QueuePlan]:
-    """Return plans whose replay epoch ends where a reset to the bound would continue."""
+    """Return plans whose range ends where a reset to the bound would continue."""
     return [replace(plan, until_offset=end.target_offset) for plan, end in zip(plans, to_bound, strict=True)]
+
+
+def with_epoch_ends(plans: Sequence[QueuePlan], *, can_spare_unread: bool) -> list[QueuePlan]:
+    """Return plans that keep their `read_offset` only if a new replay epoch is to end there.
+
+    A group that has read nothing has only one reason to reapply: its inbox has rows from a former group of its name.
+    """
+    spares_unread = can_spare_unread and any(each.read_offset for each in plans)
+    return [replace(each, read_offset=each.read_offset if spares_unread else None, overtaken=0) for each in plans]
+
+
+def with_overtaken(plans: Sequence[QueuePlan], afterwards: Sequence[QueuePlan]) -> list[QueuePlan]:
+    """Return the plans of a reapplied range with what it has left out, as later plans of the same queues tell."""
+    return [
+        replace(plan, overtaken=later.overtaken if plan.replayed else 0)
+        for plan, later in zip(plans, afterwards, strict=True)
+    ]
 
 
 def as_planned(request: ResetRequest, plans: list[QueuePlan]) -> list[QueuePlan]:
@@ -171,11 +191,19 @@ def begin_command(request: ResetRequest, topic: TopicInfo, plans: Sequence[Queue
         by = f"{principal} ({by})"
     totals = sum(each.replayed for each in plans), sum(each.skipped for each in plans)
     request_id = request.request_id or secrets.token_hex(16)
-    reset = Reset(
-        topic.name, _target_text(request), by, request_id, request.reapply, *totals, until=_bound_text(request)
-    )
-    targets = tuple(QueueTarget(each.queue, each.target_offset, each.until_offset or 0) for each in plans)
-    return BeginReset(request.group, topic.topic_id, reset, targets)
+    reset = Reset(topic.name, _target_text(request), by, request_id, request.reapply, *totals)
+    if request.bound:
+        reset = replace(reset, until=_bound_text(request), appends=True, include_overtaken=request.include_overtaken)
+    elif request.reapply:
+        reset = replace(reset, spares_unread=all(each.read_offset is not None for each in plans))
+    has_ends = reset.appends or reset.spares_unread
+    targets = (QueueTarget(each.queue, each.target_offset, each.epoch_end_offset if has_ends else 0) for each in plans)
+    return BeginReset(request.group, topic.topic_id, reset, tuple(targets))
+
+
+def as_pending(command: BeginReset) -> PendingReset:
+    """Return a reset that has not begun in the form of one that has, to check it."""
+    return PendingReset(command.group, 0, command.topic_id, command.reset, command.targets)
 
 
 def queue_command(pending: PendingReset, target: QueueTarget) -> ResetQueue | CopyPosition:
@@ -184,11 +212,11 @@ def queue_command(pending: PendingReset, target: QueueTarget) -> ResetQueue | Co
     place = (reset.topic, pending.topic_id, target.queue, target.offset)
     if reset.like:
         return CopyPosition(pending.group, pending.deletion, *place, reset.time_ms, reset.like)
+    # Stored data: only a reset without `appends` gets here with `until`.
     is_bound_at_start = bool(reset.until) and target.until_offset <= target.offset
     reapply = reset.reapply and not is_bound_at_start
-    return ResetQueue(
-        pending.group, pending.deletion, *place, reset.time_ms, reapply, CLEARED_AT_ONCE, target.until_offset
-    )
+    epoch_end = target.until_offset, reset.spares_unread
+    return ResetQueue(pending.group, pending.deletion, *place, reset.time_ms, reapply, CLEARED_AT_ONCE, *epoch_end)
 
 
 def _target_text(request: ResetRequest) -> str:
@@ -214,15 +242,15 @@ def _time_text(time_ms: int) -> str:
 def reset_message(reset: Reset, finished: bool) -> pb.GroupReset:
     """Encode a log entry."""
     fields = asdict(reset)
-    del fields["request_id"]
-    del fields["like"]
+    for internal in ("request_id", "like", "appends", "include_overtaken", "spares_unread"):
+        del fields[internal]
     return pb.GroupReset(**fields, finished=finished)
 
 
 def _plan_message(plan: QueuePlan, *, reapply: bool) -> pb.QueueReset:
     fields = asdict(plan)
-    del fields["others_redrives"]
-    del fields["until_offset"]
+    for internal in ("others_redrives", "until_offset", "read_offset"):
+        del fields[internal]
     reapplied = plan.reapplied if reapply else 0
     return pb.QueueReset(**fields, replayed=plan.replayed, skipped=plan.skipped, reapplied=reapplied)
 

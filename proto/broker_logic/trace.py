@@ -19,6 +19,7 @@ from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import passes
 from tallymq.proto.broker_logic.model import encode_id
+from tallymq.proto.broker_logic.reconciliation import keys_of
 from tallymq.proto.broker_logic.rocketmq_properties import is_found_by
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range, check_text
 from tallymq.proto.headers import outbox_id
@@ -91,7 +92,7 @@ def trace_of(request: pb.TraceTransactionsRequest | pb.TraceQueueRequest) -> Tra
 
 def check_trace(trace: Trace) -> None:
     """Reject an invalid request."""
-    check_text(trace.key, 1, KEY_BYTES_MAX, "key")
+    check_text(trace.key, 0 if trace.pending_only else 1, KEY_BYTES_MAX, "key")
     for name, what in ((trace.topic, "topic"), (trace.group, "group")):
         if name:
             check_name(name, what)
@@ -167,13 +168,20 @@ class Tracer:
             yield
 
     def _step(self, page: list[Stored], add: Callable[[Stored, int, Record], None]) -> None:
-        """Search up to the next match. Bodies are read at once, because they may be reclaimed after a yield."""
+        """Search up to the next match, or list a page if there is no key.
+
+        Bodies are read at once, because they may be reclaimed after a yield.
+        """
         bytes_end = self._read_bytes + STEP_BYTES
         for each in page:
-            if match := self._match(each, self._record if each.place == self._place else 0):
-                add(each, *match)
-                self._place, self._record, self._rows = each.place, match[0] + 1, self._rows + 1
-                return
+            while match := self._match(each, self._record if each.place == self._place else 0):
+                number, record = match
+                add(each, number, record)
+                self._place = each.place
+                self._record = number + 1
+                self._rows += 1
+                if self._trace.key or self._rows >= ROWS_MAX:
+                    return
             self._place, self._record = (int.from_bytes(each.place) + 1).to_bytes(len(each.place)), 0
             self._batches += 1
             self.reply.scanned_count += each.records.bit_count()
@@ -195,7 +203,7 @@ class Tracer:
         for number in bits.numbers(wanted if self._body[1] else 0):
             record = self._body[1][number]
             has_id = named >> number & 1 or (self._id and outbox_id(topic, record) == key)
-            if has_id or is_found_by(record, key) or belongs_to_saga(topic, record, key):
+            if not key or has_id or is_found_by(record, key) or belongs_to_saga(topic, record, key):
                 return number, record
         return None
 
@@ -228,12 +236,15 @@ class Tracer:
             return 0
         return records
 
-    def _add_uncommitted(self, each: Stored, number: int, _: Record) -> None:
+    def _add_uncommitted(self, each: Stored, number: int, record: Record) -> None:
         reference = each.source.reference
         if half := lookup.half(self._view(), reference.index, reference.batch, with_decisions=False):
-            self._add_half(half, number)
+            self._add_half(half, number, self._listed_keys(record))
 
-    def _add_half(self, half: HalfInfo, number: int) -> None:
+    def _listed_keys(self, record: Record) -> list[bytes]:
+        return [] if self._trace.key else keys_of(record)
+
+    def _add_half(self, half: HalfInfo, number: int, listed_keys: Sequence[bytes] = ()) -> None:
         decider, record = cross_shard.decided_by(self._view(), half, number)
         first, position = (
             (decider.coordinator, 0) if decider.coordinator else (decider, decider.first_position + record)
@@ -246,6 +257,7 @@ class Tracer:
             time_ms=half.prepared_ms,
             producer_group=half.producer_group,
             transaction_id=encode_id(first.instance, first.sequence, position),
+            keys=listed_keys,
         )
 
     def _queue(self) -> QueueInfo:
@@ -294,6 +306,7 @@ class Tracer:
             topic=self._trace.topic,
             queue=self._trace.queue,
             key=record.key,
+            keys=self._listed_keys(record),
             outbox_id=bytes.fromhex(outbox_id(self._trace.topic, record)),
         )
 

@@ -39,8 +39,8 @@ class Difference:
     Attributes:
         kind: "lost": the group acknowledged the message, and the inbox has no row for it. "unsent": the sender has a
             key that no message has, and the group has not applied it. "uncertain": the same, but the group may have
-            applied a message that is gone, so do not send it again unchecked. "unrecorded": the sender has none of a
-            message's keys.
+            applied a message that is gone, or its message may be on its way, so do not send it again unchecked.
+            "unrecorded": the sender has none of a message's keys.
         message_id: The message. This and its position are None for "unsent" and "uncertain".
         queue: Its queue.
         offset: Its position there.
@@ -98,11 +98,13 @@ class Reconciliation:
         redelivering: Messages of an earlier repair or redrive that the group has not finished yet.
         unsent: The sender's keys that no message has, and that the group has not applied.
         unrecorded: The messages that have none of the sender's keys.
-        pending: The topic's messages that are in doubt, delayed or held. Their keys count as unsent.
+        pending: The topic's messages that are in doubt, delayed or held. Their keys are matched too.
         differences: The first `limit` differences.
         unchecked: What could not be checked.
-        uncertain: The sender's keys that no message has, but that the group may have applied.
+        uncertain: The sender's keys that no message has, but that the group may have applied, or may yet get.
         orphans: The messages that the inbox has and the topic has lost. Counted only if a key has no message.
+        overtaken: The lost messages that a repair has left out to keep the order of their keys.
+        on_the_way: Why any key without a message may yet get one, as while rows wait in the sender's outbox; or None.
 
     Example:
         found = tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db")
@@ -120,6 +122,8 @@ class Reconciliation:
     unchecked: tuple[UncheckedRange, ...]
     uncertain: int = 0
     orphans: int = 0
+    overtaken: int = 0
+    on_the_way: str | None = None
 
     @property
     def is_consistent(self) -> bool:
@@ -197,6 +201,7 @@ class InboxOperations(Caller):
         inbox: object,
         repair: bool = False,
         skip_held: bool = False,
+        include_overtaken: bool = False,
         since: Time | None = None,
         sent_query: str | None = None,
         sent_from: object = None,
@@ -213,9 +218,12 @@ class InboxOperations(Caller):
             group: The consumer group. All its handlers of this topic must use this inbox.
             topic: The topic.
             inbox: The group's database, in any form that a client's `inbox` takes.
-            repair: Deliver the lost messages again, to this group only. It is safe to repeat.
+            repair: Deliver the lost messages again, to this group only. It is safe to repeat. On a key-ordered topic,
+                a message stays lost if a later message of its key has overtaken it, or may have.
             skip_held: With `repair`, leave out what handlers would send twice: the messages of batch handlers, sagas
                 and plain Celery tasks. Otherwise such a handler's message becomes a dead letter.
+            include_overtaken: With `repair`, deliver the overtaken messages too. That is right for a handler that adds
+                something, and wrong for one that sets a state.
             since: Leave out the messages that became visible earlier.
             sent_query: A SELECT of the keys that were sent, to compare with the messages' `key` and `keys`. A second
                 column may hold the time; a key from before the messages that were read is then not reported,
@@ -244,11 +252,12 @@ class InboxOperations(Caller):
         check_count("limit", limit, 0, DIFFERENCES_MAX)
         if bool(sent_query) != (sent_from is not None) or not isinstance(sent_query, str | None):
             raise ConfigurationError("sent_query, which is SQL, and sent_from go together.")
-        if skip_held and not repair:
-            raise ConfigurationError("skip_held needs repair=True.")
+        if (skip_held or include_overtaken) and not repair:
+            raise ConfigurationError("skip_held and include_overtaken need repair=True.")
         names = check_name(group, "Consumer group"), check_name(topic, "Topic")
         sent = (own_source(sent_from), sent_query) if sent_query else None
-        request = Request(*names, 0 if since is None else times.time_ms("since", since), sent, progress, skip_held)
+        since_ms = 0 if since is None else times.time_ms("since", since)
+        request = Request(*names, since_ms, sent, progress, skip_held, include_overtaken)
         with contextlib.closing(Ledger()) as found:
             async with opened(inbox) as database:
                 comparison = Comparison(self._calling(timeout_s), database, found, request)
@@ -428,10 +437,13 @@ async def _report(
     ranges: list[Any] = [(queue, first, end, end - first, reason) for queue, first, end, reason in comparison.unread]
     ranges += [(queue, 0, 0, count, "purged_delayed") for queue, count in comparison.purged_delayed.items()]
     ranges += [row async for rows in found.pages(UNPROVEN) for row in rows]
+    repaired = await comparison.repair() if repair else 0
     return Reconciliation(
         checked=comparison.checked,
         lost=counts["lost"],
-        repaired=await comparison.repair() if repair else 0,
+        repaired=repaired,
+        overtaken=counts["lost"] - repaired if repair and comparison.leaves_out_overtaken else 0,
+        on_the_way=(comparison.on_the_way or None) if counts["uncertain"] else None,
         redelivering=comparison.redelivering,
         unsent=counts["unsent"],
         uncertain=counts["uncertain"],
@@ -454,7 +466,7 @@ async def _differences(found: Ledger, comparison: Comparison) -> AsyncIterator[D
             yield Difference(kind="lost", message_id=id_.hex(), queue=queue, offset=offset, time=utc_time(time_ms))
     async for rows in found.pages(UNSENT, comparison.read_from_ms):
         for key, time_ms in rows:
-            kind: Literal["uncertain", "unsent"] = "uncertain" if comparison.may_be_applied(time_ms) else "unsent"
+            kind: Literal["uncertain", "unsent"] = "uncertain" if comparison.is_uncertain(time_ms) else "unsent"
             yield Difference(kind=kind, key=key.decode(errors="replace"), time=time_ms and utc_time(time_ms))
     async for rows in found.pages(UNRECORDED):
         for id_, queue, offset, time_ms, key in rows:

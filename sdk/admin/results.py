@@ -275,6 +275,8 @@ class QueueReset:
         skipped: At most this many unfinished messages are skipped.
         is_trimmed: For a reset to a time: whether messages that may be from that time or later are gone.
         reapplied: With `reapply`: how many messages from the target on get the new replay epoch.
+        overtaken: With `until`: messages that were left out, because their key got a message meanwhile. `reconcile`
+            lists them as lost.
 
     Example:
         for reset in tally.admin.reset_group("reports", "transfers", to="2h ago", dry_run=True).queues:
@@ -291,6 +293,7 @@ class QueueReset:
     skipped: int
     is_trimmed: bool = field(default=False, compare=False)
     reapplied: int = field(default=0, compare=False)
+    overtaken: int = field(default=0, compare=False)
 
 
 @result

@@ -21,6 +21,11 @@ if TYPE_CHECKING:
     from tallymq.admin import Difference, Reconciliation
 
 FROM_VARIABLE = "TALLYMQ_SENDER_DATABASE_URL"
+_OVERTAKEN = (
+    "A later message of the same key has overtaken each, or may have. If the handler adds something, as for transfers, "
+    "repeat with --include-overtaken. If it sets a state, run `tallymq group reset GROUP TOPIC --to TIME --reapply`, "
+    "with a time before the first lost message."
+)
 _LINE = "{:<10}  {:<32}  {:>5}  {:>10}  {:<24}  {}"
 _FIELDS = ("kind", "message_id", "queue", "offset", "time", "key")
 _REASONS = {
@@ -61,6 +66,7 @@ _UNCHECKED = (
 )
 @click.option("--repair", is_flag=True, help="Deliver the lost messages again, to this group only.")
 @click.option("--skip-held", is_flag=True, help="Repair without the messages, tasks and sagas that would be doubled.")
+@click.option("--include-overtaken", is_flag=True, help="Repair even after later messages of a key, as for transfers.")
 @click.option("--since", type=moment, metavar="TIME", help="Leave out older messages.  [default: all that are kept]")
 @click.option("--sent-query", metavar="SQL", help="A SELECT of the keys that were sent and, optionally, their times.")
 @click.option("--from", "sender", metavar="DATABASE_URL", help=f"The database of that query; or set {FROM_VARIABLE}.")
@@ -72,6 +78,7 @@ def reconcile(
     inbox: str,
     repair: bool,
     skip_held: bool,
+    include_overtaken: bool,
     since: int | None,
     sent_query: str,
     sender: str,
@@ -79,14 +86,15 @@ def reconcile(
     """List the messages that GROUP has acknowledged on TOPIC and whose effect its database has lost.
 
     With --sent-query it also lists the sender's keys that no message has, and the messages that have none of them.
-    Do not send an `uncertain` key again unchecked: the group may have applied it before a restore of the cluster.
+    Do not send an `uncertain` key again unchecked: the group may have applied it, or may yet get it.
+    On a key-ordered topic, --repair leaves out a message that a later one of its key has overtaken.
     Producers and consumers may keep running. The exit code is 8 if a difference remains.
     """
     sender = sender or (os.environ.get(FROM_VARIABLE, "") if sent_query else "")
     if bool(sent_query) != bool(sender):
         raise click.UsageError("--sent-query and --from go together.")
-    if skip_held and not repair:
-        raise click.UsageError("--skip-held needs --repair.")
+    if (skip_held or include_overtaken) and not repair:
+        raise click.UsageError("--skip-held and --include-overtaken need --repair.")
     with ExitStack() as stack:
         report = stack.enter_context(closing(_Report(run.printer)))
         found = (run.writer if repair else run.reader).reconcile(
@@ -95,6 +103,7 @@ def reconcile(
             inbox=stack.enter_context(database(inbox)),
             repair=repair,
             skip_held=skip_held,
+            include_overtaken=include_overtaken,
             since=None if since is None else utc_time(since),
             sent_query=sent_query,
             sent_from=stack.enter_context(database(sender)) if sender else None,
@@ -140,13 +149,20 @@ class _Report:
         if found.repaired:
             printer.say(f"Delivered {found.repaired:,} again.")
             printer.say("Check again once they are handled: a dead letter, such as 'repair held', is still lost.")
-        elif found.lost:
+        elif found.lost and not found.overtaken:
             printer.say("To deliver them again, add --repair.")
+        if found.overtaken:
+            printer.say(f"{found.overtaken:,} were left out. {_OVERTAKEN}")
         if found.redelivering:
             printer.say(f"{found.redelivering:,} of an earlier repair or redrive still wait for a consumer.")
         if has_sender:
             printer.say(f"The sender: {found.unsent:,} keys unsent, {found.unrecorded:,} messages unrecorded.")
-        if found.uncertain:
+        if found.on_the_way:
+            printer.say(
+                f"{found.uncertain:,} more keys are uncertain, and unsafe to send again. They have no message in the "
+                f"topic, but may yet get one: {found.on_the_way}. Check again once that has changed."
+            )
+        elif found.uncertain:
             lost = f"it has applied {found.orphans:,} messages that the topic has lost"
             why = (
                 lost if found.orphans else "its inbox is pruned, or goes back further than the messages that were read"
@@ -155,5 +171,5 @@ class _Report:
                 f"{found.uncertain:,} more keys are uncertain, and unsafe to send again. They have no message, but the "
                 f"group may have applied them: {why}. Look each one up in the receiver's own data."
             )
-        if (found.unsent or found.uncertain) and found.pending:
-            printer.say(f"{found.pending:,} messages are in doubt, delayed or held. Their keys are listed too.")
+        if has_sender and found.pending:
+            printer.say(f"{found.pending:,} messages are in doubt, delayed or held. Their keys count as sent.")

@@ -26,6 +26,7 @@ from tallymq.proto.broker_logic import (
     delayed,
     departures,
     purges,
+    reapplying,
     reconciliation,
     resets,
     retry_now,
@@ -80,7 +81,8 @@ from tallymq.txn.model.outcomes import (
     QueueDropped,
     Redelivered,
 )
-from tallymq.txn.model.types import FilterSetter, Reset, TopicPolicy
+from tallymq.txn.model.state import PendingReset
+from tallymq.txn.model.types import FilterSetter, QueueTarget, Reset, TopicPolicy
 from tallymq.txn.queries import lookup, retention
 from tallymq.txn.queries import resets as reset_queries
 from tallymq.txn.queries.delayed import delayed_messages, with_size
@@ -284,9 +286,15 @@ class Admin:
             if earlier.request_id == request.request_id:
                 return resets.reset_reply(resets.ResetResult(earlier, []))
         plans = resets.as_planned(request, self._reset_plans(request, topic, request.target))
+        plans = resets.with_epoch_ends(plans, can_spare_unread=True)
         if request.bound:
             plans = resets.bounded(plans, self._reset_plans(request, topic, request.bound))
         command = resets.begin_command(request, topic, plans, "")
+        if reapplying.needs_check(topic, planned := resets.as_pending(command)):
+            check = reapplying.RangeCheck(self._state.shard, topic, planned, planned.targets)
+            list(check.steps())
+            if check.objection:
+                raise reapplying.overtaken(check.objection)
         if request.dry_run:
             return resets.reset_reply(resets.ResetResult(command.reset, plans))
         return resets.reset_reply(resets.ResetResult(self._carry_out(command), plans))
@@ -320,9 +328,19 @@ class Admin:
         self._state.require(command)
         (pending,) = reset_queries.pending(self._view, None, 1)
         for target in pending.targets:
-            self._state.require(resets.queue_command(pending, target))
+            if pending.reset.appends:
+                self._append_range(pending, target)
+            else:
+                self._state.require(resets.queue_command(pending, target))
         self._state.apply(commands.EndReset(command.group, pending.reset.topic, pending.reset.time_ms))
         return pending.reset
+
+    def _append_range(self, pending: PendingReset, target: QueueTarget) -> None:
+        while (offset := reset_queries.next_page_offset(self._view, pending, target)) is not None:
+            page = reapplying.RangePage(self._state.shard, self._topic(pending.reset.topic), pending, target, offset)
+            list(page.select())
+            list(page.check())
+            self._state.require(page.command())
 
     def find_messages(self, request: pb.FindMessagesRequest) -> frames_pb2.FindMessagesReply:
         """Scan a part of a queue."""
@@ -472,7 +490,14 @@ class Admin:
 
     def redeliver_messages(self, request: pb.RedeliverMessagesRequest) -> pb.RedeliverMessagesReply:
         """Deliver finished messages to one group again."""
-        result = self._state.require(reconciliation.redeliver_command(reconciliation.redelivery_of(request)))
+        redelivery = reconciliation.redelivery_of(request)
+        command = reconciliation.redeliver_command(redelivery)
+        topic = self._topic_with_queue(request.topic, request.queue)
+        if topic.ordered_by_key and not request.include_overtaken:
+            check = reconciliation.repair_check(self._state.shard, topic, command, redelivery.following)
+            list(check.steps())
+            command = reconciliation.without_overtaken(command, check)
+        result = self._state.require(command)
         assert isinstance(result, Redelivered), "the result type of Redeliver"
         return pb.RedeliverMessagesReply(count=result.count)
 

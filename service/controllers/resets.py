@@ -10,14 +10,17 @@ import asyncio
 from collections import defaultdict
 
 import structlog
+from msgspec.structs import replace
 
+from tallymq.proto.broker_logic.reapplying import RangePage
 from tallymq.proto.broker_logic.resets import queue_command
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import require_deletions_seen
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.queries.replica_queries import has_reset
+from tallymq.service.core.overtaking import check_deadline_s, run_check
+from tallymq.service.core.queries.replica_queries import has_reapplied, has_reset
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.commands import EndReset
@@ -31,6 +34,8 @@ PAGE = 16
 """How many pending resets are read at once. The event loop gets a turn after each page."""
 PROPOSED_AT_ONCE = 64
 """How many queues' commands are proposed together, before their results are awaited."""
+RANGE_PAGES = 16
+"""How many pages of reapplied ranges a shard appends before other resets get their turn."""
 POLL_MS = 20
 """The first pause while a reset is pending, since other nodes do not report their progress. It doubles."""
 
@@ -80,11 +85,15 @@ class Resets:
             targets = by_shard[shard.number]
             if shard.is_leader:
                 require_deletions_seen(shard, metadata_index)
+                if reset.appends:
+                    return await self._append_ranges(shard, pending, targets)
                 await self._carry_out(shard, pending, targets)
                 return True
             if not cluster.metadata.is_leader:
                 # Only the node that ends the reset needs to know.
                 return False
+            if reset.appends:
+                return await cluster.query(has_reapplied, shard, replace(pending, targets=tuple(targets)))
             queues = [each.queue for each in targets]
             return await cluster.query(has_reset, shard, pending.group, pending.topic_id, queues, reset.time_ms)
 
@@ -110,6 +119,34 @@ class Resets:
             for target in pending.targets:
                 by_shard[topic.queue_shards[target.queue]].append(target)
         return by_shard
+
+    async def _append_ranges(self, shard: Shard, pending: PendingReset, targets: list[QueueTarget]) -> bool:
+        """Append some pages of the ranges, and return whether none is left.
+
+        The queues take their turns in ascending order, because a key's older messages are in the parents of its queue.
+        """
+        cluster = self._cluster
+        topic = cluster.topic(pending.reset.topic)
+        # A new leader must know which pages its predecessor has appended, before it reports that none is left.
+        await cluster.catch_up(shard)
+        pages_left = RANGE_PAGES
+        for target in targets:
+            while (offset := resets.next_page_offset(shard.view, pending, target)) is not None:
+                if not pages_left:
+                    self.wake()
+                    return False
+                pages_left -= 1
+                page = RangePage(shard, topic, pending, target, offset)
+                for _ in page.select():
+                    await cluster.query_slice.pause()
+                await run_check(page.check(), cluster.query_slice.pause, check_deadline_s())
+                command = page.command()
+                await require_version(cluster, shard, machine_version([command]))
+                await cluster.require(shard, command)
+                if resets.next_page_offset(shard.view, pending, target) == offset:
+                    # The shard knows that the group has left the topic, and this node's metadata does not yet.
+                    return False
+        return True
 
     async def _carry_out(self, shard: Shard, pending: PendingReset, targets: list[QueueTarget]) -> None:
         """Reset queues in ascending order: an added queue must not deliver again before its parent is moved back."""

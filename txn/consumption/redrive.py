@@ -38,7 +38,7 @@ REPAIR_HELD = "repair held"
 Redriving such a dead letter drops the repair mark, so the handler runs as usual and does send.
 """
 UNCHECKED_MESSAGES_MAX = 16_384
-"""If more messages than this have arrived since the leader looked for overtaken dead letters, none is redriven."""
+"""If more messages than this have arrived since the leader looked for overtaken ones, none is appended."""
 
 _Removed = Callable[[int, CursorState, DeadState, list[int]], None]
 """Called with the group's number and cursor, and with each span of dead letters and its removed offsets."""
@@ -71,15 +71,23 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
     # Messages that were committed earlier in this entry come first.
     append_visible(draft)
     if command.checked_offsets and queue is not None and is_ordered:
-        # A dead letter is overtaken once a later message of its key has arrived. Those stay dead letters.
-        newer = _keys_since_check(draft, command, queue)
-        kept = () if newer is None else [each for each in command.offsets if _packed(hashes[each]) not in newer]
-        command = replace(command, offsets=tuple(kept))
+        # The others stay dead letters.
+        command = replace(command, offsets=tuple(_not_overtaken(draft, command, queue, hashes)))
     return _remove(draft, command, requeue)
 
 
-def _keys_since_check(draft: Draft, command: RedriveDeadLetters, queue: QueueState) -> set[bytes] | None:
-    """Return the key hashes of the messages that arrived after the leader looked for overtaken dead letters.
+def _not_overtaken(
+    draft: Draft, command: Redeliver | RedriveDeadLetters, queue: QueueState, hashes: dict[int, int]
+) -> list[int]:
+    """Return the offsets whose key has got no message since the leader's check. `hashes` has each one's key hash."""
+    newer = _keys_since_check(draft, command, queue)
+    if newer is None:
+        return []
+    return [offset for offset, key_hash in hashes.items() if hold_queue.pack([key_hash]) not in newer]
+
+
+def _keys_since_check(draft: Draft, command: Redeliver | RedriveDeadLetters, queue: QueueState) -> set[bytes] | None:
+    """Return the key hashes of the messages that arrived after the leader looked for overtaken ones.
 
     Return None if they cannot be determined: the topic has grown, the messages were trimmed, or there are too many.
     """
@@ -101,12 +109,11 @@ def _keys_since_check(draft: Draft, command: RedriveDeadLetters, queue: QueueSta
     return found
 
 
-def _packed(key_hash: int) -> bytes:
-    return hold_queue.pack([key_hash])
+def redeliver(draft: Draft, command: Redeliver, epoch: int = 0) -> Redelivered | Rejection:
+    """Append finished messages to their queue again, in offset order. Offsets that are not finished are ignored.
 
-
-def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
-    """Append finished messages to their queue again, in offset order. Offsets that are not finished are ignored."""
+    A message keeps its replay epoch, unless `epoch` is later.
+    """
     append_visible(draft)
     found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
     if isinstance(found, Rejection):
@@ -115,6 +122,11 @@ def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
     if cursor is None:
         return Redelivered(0)
     offsets = sorted({each for each in command.offsets if queue.first_offset <= each < cursor.next_offset})
+    named_count = len(offsets)
+    if command.checked_offsets and queue.ordered_by_key:
+        entries = _by_entry(draft, cursor_id[keys.QUEUE_ID], offsets)
+        key_hashes = {each: _hash_at(entry, each) for entry, named in entries for each in named}
+        offsets = _not_overtaken(draft, command, queue, key_hashes)
     count = 0
     revived: list[int] = []
     for entry, named in _by_entry(draft, cursor_id[keys.QUEUE_ID], offsets):
@@ -130,7 +142,7 @@ def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
             revived += [each for each in named if (dead >> (each - start)) & 1]
         else:
             excluded |= dead
-        mark = Redrive(group.number, command.redrive_id)
+        mark = Redrive(group.number, command.redrive_id, epoch)
         if command.marks_repair:
             mark = replace(mark, repair_ms=repair_ms or entry.visible_ms, skip_held=command.skip_held)
         finished = [each for each in named if not (excluded >> (each - start)) & 1]
@@ -138,7 +150,7 @@ def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
         _append_again(draft, command, mark, cursor, entry, finished, hashes)
         count += len(finished)
     _remove(draft, replace(command, offsets=tuple(revived)))
-    return Redelivered(count)
+    return Redelivered(count, overtaken=named_count - len(offsets))
 
 
 def _by_entry(draft: Draft, queue_id: bytes, offsets: list[int]) -> Iterator[tuple[QueueEntry, list[int]]]:
@@ -179,7 +191,8 @@ def _append_again(
     def run_of(numbered: tuple[int, int]) -> tuple[int, int]:
         # The messages of a new entry share an epoch and a distance, so their offsets must have no gap.
         index, offset = numbered
-        return delivery_epoch(cursor, offset, entry.redrive), offset - index if has_distances else 0
+        epoch = max(delivery_epoch(cursor, offset, entry.redrive), mark.replay_epoch)
+        return epoch, offset - index if has_distances else 0
 
     for (epoch, _), members in groupby(enumerate(named), run_of):
         offsets = [offset for _, offset in members]

@@ -4,9 +4,9 @@ An inbox applies a message once per replay epoch. An epoch belongs to a range of
 message has the same epoch in every later delivery, and an ordinary reset, even to an earlier offset, applies nothing
 twice.
 
-A redriven message has several offsets, and an inbox would apply it under each of their epochs. An epoch without a bound
-covers all offsets from its start on, so also the later ones of a message. A bounded epoch may cover only some, so it is
-kept apart, and goes by the offset at which a message first stood.
+A redriven message has several offsets, and an inbox would apply it under each of their epochs. The epoch of a reset
+reaches past the last redriven message, so it covers the later offsets of a message too. The bounded epoch of a range
+may cover only some, so it is kept apart, and goes by the offset at which a message first stood.
 """
 
 from __future__ import annotations
@@ -28,19 +28,25 @@ STEPS_MAX = 64
 """The most (offset, epoch) pairs in one list. Beyond that, the lowest offsets return to their original epoch, 0."""
 
 
-def with_epoch(cursor: CursorState, queue: QueueState, offset: int, epoch: int, until_offset: int) -> CursorState:
-    """Return `cursor` with a new epoch from `offset` up to `until_offset`, or else the present end of the queue."""
-    end_offset = min(until_offset or queue.next_offset, queue.next_offset)
+def with_epoch(cursor: CursorState, queue: QueueState, offset: int, end_offset: int, epoch: int) -> CursorState:
+    """Return `cursor` with a new epoch for the offsets [offset, end_offset), or up to the last redriven message."""
+    end_offset = min(max(end_offset, queue.redriven_until), queue.next_offset)
     if offset >= end_offset:
         return cursor
-    if until_offset:
-        # The steps of trimmed messages stay, because their redriven copies may not be trimmed.
-        steps = _with_step(cursor.bounded_epochs, offset, end_offset, epoch)
-        return replace(cursor, bounded_epochs=steps[-STEPS_MAX:])
-    steps = (*(step for step in cursor.epochs if step[0] < offset), (offset, epoch), (end_offset, 0))
+    steps = _with_step(cursor.epochs, offset, end_offset, epoch)
     # A step ends where the next begins. Drop those whose messages have all been trimmed.
     trimmed_count = sum(end <= queue.first_offset for end, _ in steps[1:])
     return replace(cursor, epochs=steps[trimmed_count:][-STEPS_MAX:])
+
+
+def with_bounded_epoch(cursor: CursorState, queue: QueueState, offset: int, end_offset: int, epoch: int) -> CursorState:
+    """Return `cursor` with a new epoch for the messages that first stood at the offsets [offset, end_offset)."""
+    end_offset = min(end_offset, queue.next_offset)
+    if offset >= end_offset:
+        return cursor
+    # The steps of trimmed messages stay, because their redriven copies may not be trimmed.
+    steps = _with_step(cursor.bounded_epochs, offset, end_offset, epoch)
+    return replace(cursor, bounded_epochs=steps[-STEPS_MAX:])
 
 
 def _with_step(epochs: Epochs, offset: int, end_offset: int, epoch: int) -> Epochs:

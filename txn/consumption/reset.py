@@ -14,10 +14,10 @@ from msgspec.structs import replace
 from tallymq.txn.consumption import dead_letter, departure, growth, key_lock, provisional, removal, unhandled
 from tallymq.txn.consumption.group import predates, present
 from tallymq.txn.consumption.in_flight import has_in_flight, watermark_of
-from tallymq.txn.consumption.replay_epoch import with_epoch, with_kept_epochs
+from tallymq.txn.consumption.replay_epoch import with_bounded_epoch, with_epoch, with_kept_epochs
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, jumps, keys
-from tallymq.txn.model.commands import CopyPosition, ResetQueue
+from tallymq.txn.model.commands import CopyPosition, ReapplyRange, ResetQueue
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import CursorState, DeadState, QueueState
@@ -31,7 +31,7 @@ class Move(NamedTuple):
     old: CursorState
 
 
-def find_move(draft: Draft, command: ResetQueue | CopyPosition) -> Move | Done | Rejection:
+def find_move(draft: Draft, command: ResetQueue | CopyPosition | ReapplyRange) -> Move | Done | Rejection:
     """Return what a command moves, or Done if the command is a repeat or out of date."""
     group = present(draft, command.group)
     if isinstance(group, Rejection):
@@ -66,7 +66,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
     queue, cursor_id, old = move
     offset = min(max(command.offset, queue.first_offset), queue.next_offset)
     if command.reapply:
-        old = with_epoch(old, queue, offset, command.reset_ms, command.until_offset)
+        old = _with_new_epoch(old, queue, offset, command)
     token = max(old.lease_last, key_lock.first_token(jumps.rising_ms(draft)))
     if has_in_flight(old) or old.clearing_from:
         clearing_from = keys.in_flight_key(cursor_id, 0)
@@ -90,6 +90,16 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
     _clear(draft, cursor_id, cursor, max(command.limit, 1))
     growth.wake_descendants(draft, cursor_id, cursor, queue, from_offset=0)
     return Done()
+
+
+def _with_new_epoch(cursor: CursorState, queue: QueueState, offset: int, command: ResetQueue) -> CursorState:
+    if command.spares_unread:
+        # The group may have gone on since the plan. An inbox would skip those messages, after applying older ones.
+        return with_epoch(cursor, queue, offset, max(command.until_offset, cursor.next_offset), command.reset_ms)
+    if command.until_offset:
+        # Stored data: a reset that moves the cursor, and reapplies only a range.
+        return with_bounded_epoch(cursor, queue, offset, command.until_offset, command.reset_ms)
+    return with_epoch(cursor, queue, offset, queue.next_offset, command.reset_ms)
 
 
 def resume(draft: Draft, cursor_id: bytes, limit: int) -> int:

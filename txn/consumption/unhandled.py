@@ -49,22 +49,29 @@ def under_filter(cursor: CursorState, group: GroupState) -> CursorState:
     return replace(cursor, filter_id=current, unhandled=added((), [(0, cursor.next_offset)]))
 
 
-def added(ranges: Ranges, more: Iterable[tuple[int, int]]) -> Ranges:
+def merged(ranges: Iterable[tuple[int, int]]) -> Ranges:
     """Return the union of ranges."""
     firsts: list[int] = []
     ends: list[int] = []
-    for first, end in sorted((*ranges, *more)):
+    for first, end in sorted(ranges):
         if ends and first <= ends[-1]:
             ends[-1] = max(ends[-1], end)
         elif first < end:
             firsts.append(first)
             ends.append(end)
-    excess = len(firsts) - RANGES_MAX
-    if excess > 0:
-        # Close the oldest gaps. Each lies between one range's end and the next range's first offset.
-        del ends[:excess]
-        del firsts[1 : excess + 1]
     return tuple(zip(firsts, ends, strict=True))
+
+
+def added(ranges: Ranges, more: Iterable[tuple[int, int]]) -> Ranges:
+    """Return the union of ranges, as at most RANGES_MAX."""
+    union = merged((*ranges, *more))
+    excess = len(union) - RANGES_MAX
+    if excess <= 0:
+        return union
+    # Close the oldest gaps.
+    first, _ = union[0]
+    _, end = union[excess]
+    return ((first, end), *union[excess + 1 :])
 
 
 def spans_of(first_offset: int, members: int) -> list[tuple[int, int]]:
@@ -77,11 +84,16 @@ def after_reset(ranges: Ranges, watermark: int, offset: int) -> Ranges:
     return tuple([(first, min(end, offset)) for first, end in added(ranges, [(watermark, offset)]) if first < offset])
 
 
-def with_skipped(cursor: CursorState, offset: int, end_offset: int) -> CursorState:
-    """Record the offsets that a reset to `offset` certainly skips. `end_offset` is the end of the queue."""
+def reached_offset(cursor: CursorState, end_offset: int) -> int:
+    """Return the offset from which the group has never got a message. `end_offset` is the end of the queue."""
     # If it is unknown how far the group has ever read, any offset of the queue may have been delivered.
     is_unknown = cursor.offsets is not None or (cursor.reset_ms and cursor.reached_offset is None)
-    reached = end_offset if is_unknown else max(cursor.next_offset, cursor.reached_offset or 0)
+    return end_offset if is_unknown else max(cursor.next_offset, cursor.reached_offset or 0)
+
+
+def with_skipped(cursor: CursorState, offset: int, end_offset: int) -> CursorState:
+    """Record the offsets that a reset to `offset` certainly skips. `end_offset` is the end of the queue."""
+    reached = reached_offset(cursor, end_offset)
     # At the limit, drop the oldest range. Merging two ranges would mark the offsets between them as skipped.
     newest = cursor.skipped[-(RANGES_MAX - 1) :]
     skipped = after_reset(newest, reached, offset)

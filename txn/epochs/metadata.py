@@ -73,11 +73,14 @@ def _report_missing_queues(shards: Sequence[StoppedShard], topics: Mapping[str, 
 
 
 def _limit_reset(metadata: StoppedShard, key: bytes, pending: PendingReset, queues: Queues) -> None:
-    """Keep a pending reset from skipping the new messages that reuse the offsets of lost ones."""
+    """Keep a pending reset from skipping or reapplying the new messages that reuse the offsets of lost ones."""
     ends = {number: queue.next_offset for (number, _), queue in queues.items() if queue.topic_id == pending.topic_id}
-    targets = tuple(replace(each, offset=min(each.offset, ends.get(each.queue, 0))) for each in pending.targets)
+    targets = []
+    for each in pending.targets:
+        end = ends.get(each.queue, 0)
+        targets.append(replace(each, offset=min(each.offset, end), until_offset=min(each.until_offset, end)))
     with metadata.edit() as draft:
-        draft.put(key, replace(pending, targets=targets))
+        draft.put(key, replace(pending, targets=tuple(targets)))
 
 
 def _adopt_group(metadata: StoppedShard, key: bytes, group: GroupState) -> None:

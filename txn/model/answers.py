@@ -139,25 +139,34 @@ class QueuePlan(Struct, frozen=True):
     is_trimmed: bool = False
     """For a reset to a time: messages that may be from that time or later are gone."""
     until_offset: int | None = None
-    """Where the replay epoch ends, if it has a bound."""
+    """If only a range is reapplied, its end. The group then stays where it is."""
     others_redrives: tuple[tuple[int, int], ...] = ()
     """The first offset and the end of each range that was redriven for other groups. No count includes them."""
+    read_offset: int | None = None
+    """The group has never got a message from this offset on. None if that is unknown."""
+    overtaken: int = 0
+    """How many messages the last reapplied range has left out."""
+
+    @property
+    def epoch_end_offset(self) -> int:
+        """Where a new replay epoch would end."""
+        return min(each for each in (self.until_offset, self.read_offset, self.end_offset) if each is not None)
 
     @property
     def reapplied(self) -> int:
         """How many messages would get a new replay epoch."""
-        end = self.end_offset if self.until_offset is None else self.until_offset
-        return self._messages_between(self.target_offset, end)
+        return self._messages_between(self.target_offset, self.epoch_end_offset)
 
     @property
     def replayed(self) -> int:
         """How many messages below the group's cursor will be delivered again."""
-        return self._messages_between(self.target_offset, self.next_offset)
+        end = self.next_offset if self.until_offset is None else min(self.next_offset, self.until_offset)
+        return self._messages_between(self.target_offset, end)
 
     @property
     def skipped(self) -> int:
         """An upper bound on the unfinished messages that the group will not get."""
-        return self._messages_between(self.floor_offset, self.target_offset)
+        return self._messages_between(self.floor_offset, self.target_offset) if self.until_offset is None else 0
 
     def _messages_between(self, start: int, end: int) -> int:
         return max(end - start, 0) - offsets_within(self.others_redrives, start, end)

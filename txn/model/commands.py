@@ -777,7 +777,7 @@ class ResetQueue(BaseCommand, frozen=True, tag=62):
     """Any shard: move a group to `offset` on a queue, unless this reset or a later reset was already applied there.
 
     The command removes at most `limit` keys of the old state, and a timer removes the rest. `deletion` is as in
-    PutGroup. With `reapply`, the new replay epoch ends before `until_offset`, or else at the end of the queue.
+    PutGroup. With `reapply`, the messages from `offset` on get a new replay epoch.
     """
 
     group: str
@@ -790,8 +790,34 @@ class ResetQueue(BaseCommand, frozen=True, tag=62):
     reapply: bool
     limit: int
     until_offset: int = 0
+    """Stored data: without `spares_unread`, the epoch is a bounded one that ends here."""
+    spares_unread: bool = False
+    """The epoch ends at `until_offset` or at the group's cursor, whichever is later, and not where the queue does."""
 
     frees_space = True
+
+
+class ReapplyRange(BaseCommand, frozen=True, tag=360):
+    """Any shard: append the next page of a range again for one group, in the replay epoch `reset_ms`.
+
+    The range is [first_offset, until_offset), and the page is [offset, next_offset). `offsets` are the messages that
+    the leader has chosen from the page, and `overtaken` counts those that it has left out. The other fields are as in
+    ResetQueue and Redeliver.
+    """
+
+    group: str
+    deletion: int
+    topic: str
+    topic_id: int
+    queue: int
+    offset: int
+    reset_ms: int
+    first_offset: int
+    until_offset: int
+    next_offset: int
+    offsets: tuple[int, ...]
+    checked_offsets: tuple[int, ...]
+    overtaken: int
 
 
 class CopyPosition(BaseCommand, frozen=True, tag=330):
@@ -956,6 +982,8 @@ class Redeliver(BaseCommand, frozen=True, tag=66):
     earlier repairs left.
     """
     skip_held: bool = False
+    checked_offsets: tuple[int, ...] = ()
+    """As in RedriveDeadLetters."""
 
 
 # Topics and queues
@@ -1360,6 +1388,7 @@ Command = (
     | JoinGroup
     | ResetQueue
     | CopyPosition
+    | ReapplyRange
     | PutMirror
     | DeleteMirror
     | StoreCopies

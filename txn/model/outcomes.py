@@ -258,6 +258,8 @@ class Redelivered(Struct, frozen=True):
     """How many of the command's offsets were finished, and are now in the queue again."""
 
     count: int
+    overtaken: int = 0
+    """How many were left out, because their key got a message after the leader's check."""
 
 
 class Retried(Struct, frozen=True):

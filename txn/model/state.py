@@ -503,6 +503,14 @@ class OffsetState(Struct, frozen=True):
     locked_until_ms: int = 0
 
 
+class Reapplied(Struct, frozen=True):
+    """How far the range of a reset has been appended again, and how many of its messages were left out as overtaken."""
+
+    reset_ms: int
+    next_offset: int
+    overtaken: int = 0
+
+
 class CursorState(Struct, frozen=True):
     """A group's position on a queue. Offsets from `next_offset` on were never leased. The counts are of messages.
 
@@ -554,6 +562,8 @@ class CursorState(Struct, frozen=True):
     """Pairs of a group number and an offset: what was redriven for that group below the offset is also for this one."""
     bounded_epochs: tuple[tuple[int, int], ...] = ()
     """Like `epochs`, for the resets that have reapplied only a range; see `consumption.replay_epoch`."""
+    reapplied: Reapplied | None = None
+    """The last such range; see `consumption.reapplying`."""
 
 
 class KeptEpochs(Struct, frozen=True):

@@ -209,10 +209,18 @@ class Reset(Struct, frozen=True):
     time_ms: int = 0
     like: str = ""
     until: str = ""
+    appends: bool = False
+    """The cursor stays, and the range up to `until` is appended; see `consumption.reapplying`.
+
+    Stored data: a reset with `until` and without this moves the cursor.
+    """
+    include_overtaken: bool = False
+    spares_unread: bool = False
+    """As in ResetQueue."""
 
 
 class QueueTarget(Struct, frozen=True):
-    """The offset at which a reset makes a group continue on a queue. With `Reset.until`, its epoch ends earlier."""
+    """The offset at which a reset makes a group continue on a queue. `until_offset` ends its replay epoch."""
 
     queue: int
     offset: int

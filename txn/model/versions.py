@@ -180,6 +180,12 @@ TABLE = (
     Since(20, Reset, "until"),
     Since(20, QueueTarget, "until_offset"),
     Since(20, c.ResetQueue, "until_offset"),
+    Since(21, c.Redeliver, "checked_offsets"),
+    Since(21, c.ReapplyRange),
+    Since(21, c.ResetQueue, "spares_unread"),
+    Since(21, Reset, "appends"),
+    Since(21, Reset, "include_overtaken"),
+    Since(21, Reset, "spares_unread"),
     Since(21, GroupOptions, "database_exclusions"),
 )
 

@@ -46,6 +46,7 @@ from tallymq.txn.model.commands import (
     OpenMqttSession,
     PurgeDelayed,
     PurgeQueue,
+    ReapplyRange,
     RecordChecks,
     Redeliver,
     RedriveDeadLetters,
@@ -85,10 +86,16 @@ HALF_COST = 2
 
 LeaseCommand = Acknowledge | NegativeAcknowledge | Extend | Release
 
+
+def _redelivery_cost(command: Redeliver | ReapplyRange) -> int:
+    return 8 * len(command.offsets) + 256 * bool(command.checked_offsets)
+
+
 _STATED_COSTS: dict[type[Any], Callable[[Any], int]] = {
     DropDeadLetters: lambda command: command.limit,
     DiscardDeadLetters: lambda command: 2 * len(command.offsets),
-    Redeliver: lambda command: 8 * len(command.offsets),
+    Redeliver: _redelivery_cost,
+    ReapplyRange: _redelivery_cost,
     RedriveDeadLetters: lambda command: 4 * len(command.offsets) + 256 * bool(command.checked_offsets),
     # It must be alone in its entry, or the copies would keep the bodies of other commands.
     CompactDeadLetters: lambda _: APPLY_COST_MAX + 1,

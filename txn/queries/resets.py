@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.in_flight import watermark_of
+from tallymq.txn.consumption.reapplying import progress_of
 from tallymq.txn.messages import queue as queues
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import QueuePlan
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import CursorState, PendingReset, QueueState, ResetLog
-from tallymq.txn.model.types import Reset, View
+from tallymq.txn.model.types import QueueTarget, Reset, View
 from tallymq.txn.queries import redrives
 
 
@@ -34,7 +36,26 @@ def plan(view: View, group: str, topic: str, topic_id: int, number: int, offset:
     watermark = first if cursor is None else watermark_of(draft, cursor_id, cursor)
     next_offset = first if cursor is None else cursor.next_offset
     others = redrives.ranges_of_others(draft, cursor_id, queue, min(target, watermark), end)
-    return QueuePlan(number, first, end, watermark, next_offset, target, is_trimmed, others_redrives=others)
+    read_offset = 0
+    if cursor is not None and not cursor.is_provisional:
+        # An inbox that has come from another site has rows for what the group finished there.
+        read_offset = max(unhandled.reached_offset(cursor, end), cursor.followed_until)
+    overtaken = cursor.reapplied.overtaken if cursor is not None and cursor.reapplied is not None else 0
+    return QueuePlan(
+        number, first, end, watermark, next_offset, target, is_trimmed, None, others, read_offset, overtaken
+    )
+
+
+def next_page_offset(view: View, pending: PendingReset, target: QueueTarget) -> int | None:
+    """Return the offset from which a queue's range is yet to be appended again, or None if nothing is left."""
+    reset_ms = pending.reset.time_ms
+    _, cursor = _cursor(reading(view), pending.group, pending.topic_id, target.queue)
+    if cursor is None or cursor.is_provisional or not cursor.next_offset or cursor.reset_ms >= reset_ms:
+        return None
+    progress = progress_of(cursor, reset_ms, target.offset)
+    return (
+        progress.next_offset if progress.reset_ms == reset_ms and progress.next_offset < target.until_offset else None
+    )
 
 
 def last_reset_ms(view: View, group: str, topic_id: int, number: int) -> int:

@@ -1,1 +1,4 @@
-"""Reconciliation: `comparing` walks the topic, `sent` reads the sender's keys, and `ledger` holds what they find."""
+"""Reconciliation: `comparing` walks the topic, `sent` reads the sender's keys, and `ledger` holds what they find.
+
+`pending` finds the messages that are not in the topic yet.
+"""

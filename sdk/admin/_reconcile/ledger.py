@@ -15,6 +15,8 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import inbox_id
 
 PAGE = 1_000
+FOLLOWING_MAX = 4_096
+"""The most ranges that a request for a repair may name."""
 _TABLES = """
     PRAGMA journal_mode = OFF;
     CREATE TABLE missing (id BLOB PRIMARY KEY, queue, offset, visible_ms, epoch, reason) WITHOUT ROWID;
@@ -24,10 +26,13 @@ _TABLES = """
     CREATE TABLE stored (inbox_id PRIMARY KEY) WITHOUT ROWID;
     CREATE TABLE orphan (inbox_id PRIMARY KEY, queue, offset, created_ms) WITHOUT ROWID;
     CREATE TABLE unmatched (id BLOB, key BLOB, number, queue, offset, visible_ms, PRIMARY KEY (id, key)) WITHOUT ROWID;
+    CREATE TABLE pending (id BLOB, key BLOB, PRIMARY KEY (id, key)) WITHOUT ROWID;
+    CREATE TABLE lost_range (queue, first_offset, end_offset, PRIMARY KEY (queue, end_offset)) WITHOUT ROWID;
 """
 """`missing` has the finished messages without an inbox row. `reason` is why that proves nothing, or else NULL.
 
 `stored` has the inbox ids of the messages that were read, and `orphan` the inbox rows that belong to none of them.
+`pending` has the keys of the messages that are not visible yet.
 """
 
 LOST = "SELECT id, queue, offset, visible_ms FROM missing WHERE reason IS NULL ORDER BY queue, offset"
@@ -40,6 +45,7 @@ UNRECORDED = (
     "SELECT id, queue, offset, visible_ms, key FROM unmatched AS message WHERE number = 0 AND NOT EXISTS "
     "(SELECT 1 FROM unmatched AS same JOIN sent USING (key) WHERE same.id = message.id) ORDER BY queue, offset"
 )
+UNMATCHED_PENDING = "SELECT id FROM pending LEFT JOIN sent USING (key) GROUP BY id HAVING NOT COUNT(sent.key)"
 
 
 class Orphans(NamedTuple):
@@ -110,6 +116,27 @@ class Ledger:
                     self._connection.executemany("INSERT OR IGNORE INTO unmatched VALUES (?, ?, ?, ?, ?, ?)", rows)
 
         await self._run(match)
+
+    async def match_pending(self, messages: Iterable[pb.TracedMessage]) -> None:
+        """Tick off the sender's keys that these messages have, which are in doubt, delayed or held."""
+        rows = [(each.message_id, key) for each in messages for key in each.keys or [b""]]
+        await self._write("INSERT OR IGNORE INTO pending VALUES (?, ?)", rows)
+        await self._write("UPDATE sent SET is_matched = 1 WHERE key = ?", [(key,) for _, key in rows if key])
+
+    async def note_lost_ranges(self) -> None:
+        """Join the consecutive offsets of the lost messages, for `lost_ranges_after`."""
+        sql = (
+            "INSERT INTO lost_range SELECT queue, MIN(offset), MAX(offset) + 1 FROM (SELECT queue, offset, "
+            "offset - ROW_NUMBER() OVER (PARTITION BY queue ORDER BY offset) AS run FROM missing WHERE reason IS NULL) "
+            "GROUP BY queue, run"
+        )
+        await self._write(sql, [()])
+
+    async def lost_ranges_after(self, queue: int, offset: int) -> list[pb.OffsetRange]:
+        """Return the first ranges with a lost message that a repair delivers after this one."""
+        sql = "SELECT * FROM lost_range WHERE (queue, end_offset) > (?, ?) ORDER BY queue, end_offset LIMIT ?"
+        rows = await self._run(lambda: self._connection.execute(sql, [queue, offset + 1, FOLLOWING_MAX]).fetchall())
+        return [pb.OffsetRange(queue=number, first_offset=first, end_offset=end) for number, first, end in rows]
 
     async def note_stored(self, messages: Iterable[pb.ScannedMessage]) -> None:
         """Add the ids under which an inbox may have rows for these messages."""

@@ -12,17 +12,20 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from tallymq.proto.broker_logic import reapplying
 from tallymq.proto.broker_logic.departures import Stake, stake_on
 from tallymq.proto.broker_logic.lag import unfinished_on
 from tallymq.proto.broker_logic.topics import size_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
+from tallymq.service.core.overtaking import check_deadline_s, run_check
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.txn.maintenance import trimming
 from tallymq.txn.metadata import access
 from tallymq.txn.model.answers import DeadLetterInfo, GroupQueueInfo, GroupRecord, QueueInfo, QueuePlan, TopicInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.keys import queue_id_of
+from tallymq.txn.model.state import PendingReset
 from tallymq.txn.queries import departures, lookup, resets, retention
 from tallymq.txn.queries.delayed import with_size
 from tallymq.txn.queries.unfinished import Overdue, unfinished
@@ -289,6 +292,19 @@ async def reset_plans(
     return [each for each in found if each is not None]
 
 
+async def check_ranges(shard: Shard, topic: TopicInfo, planned: PendingReset) -> str:
+    """Return why a reset may append an overtaken message on this shard, or "" if it appends none."""
+    targets = [each for each in planned.targets if topic.queue_shards[each.queue] == shard.number]
+    check = reapplying.RangeCheck(shard, topic, planned, targets)
+    await run_check(check.steps(), TimeSlices(SLICE_S).pause, check_deadline_s())
+    return check.objection
+
+
+def has_reapplied(shard: Shard, pending: PendingReset) -> bool:
+    """Return whether a shard has appended the ranges of a reset, which must have only that shard's targets."""
+    return all(resets.next_page_offset(shard.view, pending, each) is None for each in pending.targets)
+
+
 def has_reset(shard: Shard, group: str, topic_id: int, queues: list[int], reset_ms: int) -> bool:
     """Return whether a shard has carried out a reset on these queues."""
     return all(resets.last_reset_ms(shard.view, group, topic_id, queue) >= reset_ms for queue in queues)
@@ -383,6 +399,8 @@ QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("applied_index", applied_index),
     ("reset_plans", reset_plans),
     ("has_reset", has_reset),
+    ("check_ranges", check_ranges),
+    ("has_reapplied", has_reapplied),
     ("group_stakes", group_stakes),
     ("has_departed", has_departed),
     ("forgotten_index", forgotten_index),

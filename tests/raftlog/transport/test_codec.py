@@ -209,6 +209,14 @@ COMMANDS += CROSS_SHARD + REFUNDS
 COMMANDS += IDENTITIES
 REDELIVER = c.Redeliver("g", "t", 1, 2, (3, 4), 1 << 63)
 COMMANDS.append(REDELIVER)
+REPAIRS = [
+    c.Redeliver("g", "t", 1, 2, (3, 4), 1 << 63, checked_offsets=(5, 1 << 62)),
+    c.ReapplyRange("g", 3, "t", 5, 1_023, 1 << 40, 1 << 41, 7, 1 << 42, 1 << 41, (8, 9), (10,), 2),
+    c.ResetQueue("g", 3, "t", 5, 0, 1, 2, True, 256, spares_unread=True),
+    c.BeginReset("g", 5, Reset("t", "earliest", "", "r", True, 1, 2, appends=True, include_overtaken=True), ()),
+    c.BeginReset("g", 5, Reset("t", "earliest", "", "r", True, 1, 2, spares_unread=True), ()),
+]
+COMMANDS += REPAIRS
 BY_OFFSETS = [
     c.CommitOffset("g", "t", 5, 1_023, 1 << 40, True, True),
     c.SendBack("g", "t", 5, 1_023, 1 << 40, 7_200_000, True),
@@ -423,6 +431,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert [type(command) for command in COMMANDS if machine_version([command]) == 10] == [c.DropDeadLetters]
     assert [command for command in COMMANDS if machine_version([command]) == 11] == REFUNDS
     assert {machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
+    assert {machine_version([command]) for command in REPAIRS} == {21}
     assert {machine_version([command]) for command in SHIPMENTS} == {13}
     assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == 14
     assert {machine_version([command]) for command in STARTS} == {20}

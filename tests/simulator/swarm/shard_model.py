@@ -275,6 +275,10 @@ class ShardModel:
                 dead.difference_update(command.offsets if is_named else sorted(dead)[: result.dropped])
             case c.RedriveDeadLetters() | c.Redeliver():
                 self._append_again(place, command, result.count, copies)
+            case c.ReapplyRange():
+                # A repeat appends nothing, and the others leave out what was overtaken.
+                page = c.Redeliver(command.group, command.topic, 0, command.queue, command.offsets, command.reset_ms)
+                self._append_again(place, page, 0, copies)
             case c.ConfirmDelete() | c.RemoveTopic():
                 ledger.deleted_us[command.name] = self._world.now_us
 

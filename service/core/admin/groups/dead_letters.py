@@ -12,22 +12,13 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.lifecycle import time_left_s
+from tallymq.service.core.overtaking import check_deadline_s, run_check
 from tallymq.service.core.queries.replica_queries import group_record
 from tallymq.service.core.queries.watching import catch_up_with_leader, has_follower
 from tallymq.service.core.survey import ask_each
 from tallymq.txn.model.answers import DeadLetterInfo, TopicInfo
 from tallymq.txn.model.outcomes import DeadLettersRemoved
 from tallymq.txn.queries import lookup
-
-CHECK_S = 3.0
-"""How long one call looks for the messages that have overtaken its dead letters. The rest are then unknown."""
-
-
-def check_deadline_s() -> float:
-    """Return the loop time at which the current call must stop checking. It leaves the call half of its time."""
-    left_s = time_left_s()
-    return asyncio.get_running_loop().time() + (CHECK_S if left_s is None else min(CHECK_S, left_s / 2))
 
 
 async def current_replicas(cluster: Cluster, shards: Sequence[Shard]) -> list[Shard]:
@@ -47,11 +38,7 @@ async def check_overtaken(
 ) -> Check:
     """Check dead letters of one queue on current local replicas, in time slices, until the loop time `until_s`."""
     check = Check({each.number: each for each in shards}, topic, group, letters)
-    now_s = asyncio.get_running_loop().time
-    for _ in check.steps():
-        if now_s() >= until_s:
-            break
-        await cluster.query_slice.pause()
+    await run_check(check.steps(), cluster.query_slice.pause, until_s)
     return check
 
 

@@ -38,7 +38,7 @@ from tallymq.proto.broker_logic.validation import (
     check_text,
 )
 from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
-from tallymq.service.core.admin.groups.dead_letters import check_deadline_s, check_overtaken, current_replicas
+from tallymq.service.core.admin.groups.dead_letters import check_overtaken, current_replicas
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.readers import Readers
 from tallymq.service.core.cluster import Cluster
@@ -49,6 +49,7 @@ from tallymq.service.core.consume.groups import put_group as to_command
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.leaderless import ELECTION_WAIT_MS
+from tallymq.service.core.overtaking import check_deadline_s
 from tallymq.service.core.queries.replica_queries import (
     dead_letters,
     group_record,

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 
 import structlog
 from msgspec.structs import asdict
 
+from tallymq.proto.broker_logic.reapplying import needs_check, overtaken
 from tallymq.proto.broker_logic.resets import (
     ResetRequest,
     ResetResult,
+    as_pending,
     as_planned,
     begin_command,
     bounded,
     check_reset,
     queues_to_reset,
+    with_epoch_ends,
+    with_overtaken,
 )
 from tallymq.proto.broker_logic.search import Found, Search, check_search, scan
 from tallymq.service.core.access.authorizer import Principal
@@ -22,13 +28,14 @@ from tallymq.service.core.admin.groups.handlers import find_group
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.queries.replica_queries import reset_plans
+from tallymq.service.core.queries.replica_queries import check_ranges, reset_plans
 from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.upgrade import require_version
+from tallymq.service.core.upgrade import is_supported, require_support, require_version
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
-from tallymq.txn.model.types import Reset
+from tallymq.txn.model.state import PendingReset
+from tallymq.txn.model.types import REDELIVERY_CHECKS_VERSION, Reset
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import resets
 
@@ -58,9 +65,16 @@ class ReplayAdmin:
             return ResetResult(await self._until_finished(group, earlier), [])
         topic = self._cluster.topic(request.topic)
         plans = as_planned(request, await self._plan(request, topic, request.target))
+        plans = with_epoch_ends(
+            plans, can_spare_unread=is_supported(self._cluster, metadata, REDELIVERY_CHECKS_VERSION)
+        )
         if request.bound:
+            require_support(self._cluster, metadata, REDELIVERY_CHECKS_VERSION)
             plans = bounded(plans, await self._plan(request, topic, request.bound))
         command = begin_command(request, topic, plans, principal.name)
+        is_checked = needs_check(topic, planned := as_pending(command))
+        if is_checked:
+            await self._refuse_overtaken(topic, planned)
         if request.dry_run:
             return ResetResult(command.reset, plans)
         await require_version(self._cluster, metadata, machine_version([command]))
@@ -69,7 +83,12 @@ class ReplayAdmin:
         if reset is None:
             raise Refused(Error.UNKNOWN_GROUP, group)
         log.info("group reset", group=group, **asdict(reset))
-        return ResetResult(await self._until_finished(group, reset), plans)
+        await self._until_finished(group, reset)
+        if is_checked:
+            # A key may have got a message between the check and the last page.
+            with suppress(Refused):
+                plans = with_overtaken(plans, await self._plan(request, topic, request.target))
+        return ResetResult(reset, plans)
 
     async def find_messages(self, principal: Principal, search: Search) -> Found:
         """Scan a part of a queue, in time slices. This node must lead the queue's shard."""
@@ -92,14 +111,28 @@ class ReplayAdmin:
             arguments = (request.group, topic, by_shard[shard.number], *target)
             return await self._cluster.query_leader(reset_plans, shard, *arguments)
 
-        answers, errors = await ask_each(plan, [self._cluster.shards[number] for number in by_shard])
-        if errors:
-            # Without the leader's address: the caller must retry here.
-            raise Refused(errors[min(errors)].name, errors[min(errors)].detail)
-        plans = sorted((each for answer in answers.values() for each in answer), key=lambda each: each.queue)
+        answers = await self._ask_leaders(by_shard, plan)
+        plans = sorted((each for answer in answers for each in answer), key=lambda each: each.queue)
         if len(plans) < len(queues):
             raise Refused(Error.TOPIC_NOT_READY, topic.name)
         return plans
+
+    async def _refuse_overtaken(self, topic: TopicInfo, planned: PendingReset) -> None:
+        shards = {topic.queue_shards[each.queue] for each in planned.targets}
+        found = await self._ask_leaders(
+            shards, lambda shard: self._cluster.query_leader(check_ranges, shard, topic, planned)
+        )
+        if reason := max(found):
+            raise overtaken(reason)
+
+    async def _ask_leaders[Answer](
+        self, shards: Iterable[int], ask: Callable[[Shard], Awaitable[Answer]]
+    ) -> list[Answer]:
+        answers, errors = await ask_each(ask, [self._cluster.shards[number] for number in shards])
+        if errors:
+            # Without the leader's address: the caller must retry here.
+            raise Refused(errors[min(errors)].name, errors[min(errors)].detail)
+        return list(answers.values())
 
     def _logged(self, group: str, request_id: str) -> Reset | None:
         logged = resets.logged(self._cluster.metadata.view, group)

@@ -93,7 +93,7 @@ async def start_while_reading(client: Client) -> None:
     await client.propose(c.BeginReset(group, topic.topic_id, start, targets))
 
 
-@action("resets", 1.2, c.BeginReset, c.ResetQueue, c.EndReset)
+@action("resets", 1.2, c.BeginReset, c.ResetQueue, c.ReapplyRange, c.EndReset)
 async def reset(client: Client) -> None:
     topic, queue = await client.queue(client.source())
     to = client.chance.choice((pb.RESET_TO_EARLIEST, pb.RESET_TO_LATEST, pb.RESET_TO_TIME))
@@ -101,7 +101,8 @@ async def reset(client: Client) -> None:
     fields |= {"queue": queue} if client.maybe(0.3) else {}
     if client.maybe():
         fields["reapply"] = True
-        fields["until_time_ms"] = client.world.now_ms if client.maybe(0.3) else 0
+        fields["until_time_ms"] = client.world.now_ms if client.maybe(0.5) else 0
+        fields["include_overtaken"] = bool(fields["until_time_ms"]) and client.maybe()
     await client.admin("ResetGroup", group=client.group(), topic=topic.name, to=to, **fields)
 
 
@@ -136,7 +137,7 @@ async def scan_dead_letters(client: Client) -> None:
 @action("redelivery", 0.7, c.Redeliver)
 async def redeliver(client: Client) -> None:
     topic, queue = await client.queue(client.topic())
-    named = {"topic": topic.name, "topic_id": topic.topic_id, "queue": queue}
+    named = {"topic": topic.name, "topic_id": topic.topic_id, "queue": queue, "include_overtaken": client.maybe()}
     await client.admin(
         "RedeliverMessages", group=client.group(), offsets=sorted(client.chance.sample(range(12), 4)), **named
     )

@@ -1,0 +1,74 @@
+"""Finds the messages that are still on their way to a topic: in the sender's outbox, or in the broker but not visible.
+
+A message goes from a relay's table to the outbox, and is then in doubt, delayed, held and visible. Everything is read
+in that order, so a message that moves on meanwhile is seen twice rather than missed.
+"""
+
+from collections.abc import AsyncIterator, Generator
+from functools import partial
+
+from tallymq._db.access import OwnConnection
+from tallymq._db.background_sql import Make
+from tallymq._db.steps import Rows, Statement
+from tallymq._db.tables import is_missing_table
+from tallymq._db.visibility import require_unfiltered
+from tallymq._pruning.pruning import Call
+from tallymq._relay import notes
+from tallymq._relay.catalog import quoted
+from tallymq._relay.table import MESSAGES, table_of
+from tallymq.exceptions import ConfigurationError
+from tallymq.proto import admin_pb2 as pb
+
+
+async def outbox_doubt(sender: OwnConnection, topic: str) -> str:
+    """Return why the sender's database may still hold a message for the topic, or "" if it holds none."""
+    try:
+        relayed = await _unless_missing(sender, lambda _: notes.tables()) or []
+        # A table of the user's own may name its topics in any way, so each of its rows counts.
+        tables = {table_of(each).name: "" for each in relayed}
+        tables |= {
+            MESSAGES: topic,
+            "tallymq_rejected": "" if set(relayed) - {MESSAGES} else topic,
+            "tallymq_outbox": topic,
+        }
+        for table, wanted in tables.items():
+            if await _unless_missing(sender, partial(_has_row, table, wanted)):
+                return f"rows wait in the sender's table {table}"
+    except ConfigurationError as error:
+        return f"the sender's outbox cannot be read ({error.message})"
+    return ""
+
+
+async def _unless_missing[Result](sender: OwnConnection, make: Make[Result]) -> Result | None:
+    try:
+        return await sender.run(make)
+    except ConfigurationError as error:
+        if error.__cause__ is not None and is_missing_table(error.__cause__):
+            return None
+        raise
+
+
+def _has_row(table: str, topic: str, dialect: str) -> Generator[Statement, Rows, bool]:
+    name = quoted(dialect, table)
+    condition = " WHERE topic = ?" if topic else ""
+    found = yield Statement(f"SELECT 1 FROM {name}{condition} LIMIT 1", [topic] if topic else [])  # noqa: S608 - validated
+    if not found.rows:
+        yield from require_unfiltered(dialect, name)
+    return bool(found.rows)
+
+
+async def pending_pages(call: Call, topic: pb.Topic) -> AsyncIterator[pb.TraceReply]:
+    """Yield the topic's messages that are in doubt, delayed or held, with their keys."""
+    requests: list[pb.TraceTransactionsRequest | pb.TraceQueueRequest] = [
+        *(pb.TraceTransactionsRequest(shard=shard) for shard in sorted(set(topic.queue_shards))),
+        *(pb.TraceQueueRequest(queue=queue) for queue in range(len(topic.queue_shards))),
+    ]
+    for request in requests:
+        request.topic = topic.name
+        request.pending_only = True
+        while True:
+            page = await call(request, pb.TraceReply)
+            yield page
+            if not page.next:
+                break
+            request.after = page.next
