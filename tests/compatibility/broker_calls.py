@@ -16,10 +16,10 @@ Call = Callable[[str, object], object]
 
 
 @contextlib.contextmanager
-def calls(administrator: Cli) -> Iterator[Call]:
+def calls(administrator: Cli, stub_class: type = broker_pb2_grpc.BrokerStub) -> Iterator[Call]:
     metadata = [("authorization", f"Bearer {administrator.credential}")]
     with grpc.insecure_channel(administrator.server) as channel:
-        stub = broker_pb2_grpc.BrokerStub(channel)
+        stub = stub_class(channel)
         yield lambda method, request: getattr(stub, method)(request, metadata=metadata, timeout=CALL_S)
 
 

@@ -9,7 +9,7 @@ import json
 import sys
 from pathlib import Path
 
-from tests.compatibility import batches_and_waits, departures, remoting, turns
+from tests.compatibility import batches_and_waits, departures, remoting, replays, turns
 from tests.compatibility.cli import Cli
 from tests.compatibility.device import Device
 from tests.compatibility.http_client import Api
@@ -134,6 +134,7 @@ def main(tenant: str, file: Path) -> None:
     notes[tenant] = {"keys": keys, "output": _lasting_output(administrator, tenant), "waits": waits}
     notes[tenant]["turns"] = turns.leave_work(administrator, f"{tenant}-turns", PENDING_S)
     notes[tenant]["departures"] = departures.leave_work(administrator, f"{tenant}-left")
+    notes[tenant]["replays"] = replays.leave_work(administrator, f"{tenant}-replays")
     file.write_text(json.dumps(given))
 
 

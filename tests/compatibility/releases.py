@@ -25,6 +25,7 @@ VERSION_0_5 = "dcf80cd9"
 VERSION_0_7 = "0a045c3a"
 VERSION_0_8 = "24147729"
 VERSION_0_10 = "01a328a0"
+VERSION_0_11 = "83a6b651"
 
 
 def recordings(pattern: str) -> list[Path]:

@@ -57,6 +57,14 @@ def _sagas(cli: NotingCli, db: sqlite3.Connection, url: str) -> None:
         cli.note("saga list --state stuck", url, until=lambda code, sagas: code == 0 and sagas)
     for line in ("saga show one", "saga show missing", "saga metrics", "saga retry one"):
         cli.note(line, url)
+    with Tally(f"tally://{cli.server}", group="store", checker=url) as tally:
+        order = tally.saga("order", [Step("reserve", group="store", confirm="confirm")])
+        with tally.transaction(db) as tx:
+            order.start(tx, {}, id="unwanted")
+            order.start(tx, {}, id="settled")
+    for option in ("--dry-run", "--yes"):
+        cli.note(f"saga abort unwanted {option}", url)
+        cli.note(f"saga close settled --reason paid {option}", url)
     cli.note("saga forget-callback on_done --group store --name order", url)
 
 

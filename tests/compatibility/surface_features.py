@@ -97,6 +97,9 @@ def _topics_and_groups(cli: NotingCli) -> None:
     cli.note("group pause workers")
     cli.note("group reset workers jobs --to earliest --dry-run")
     cli.note("group reset workers jobs --to earliest --yes")
+    cli.note("group reset workers jobs --to earliest --until 1 --reapply --dry-run")
+    cli.note("group start successors jobs --like workers --dry-run", until=succeeds)
+    cli.note("group start successors jobs --like workers", until=succeeds)
     cli.note("group resume workers")
 
 
@@ -111,6 +114,7 @@ def _dead_letters(cli: NotingCli) -> None:
     cli.note("dead-letter show strict jobs", first)
     cli.note("dead-letter redrive strict jobs --dry-run")
     cli.note("dead-letter redrive strict jobs --dry-run --skip-overtaken")
+    cli.note("dead-letter redrive strict jobs --dry-run --include-overtaken")
     cli.note("dead-letter redrive strict jobs --yes --id", first)
     cli.note("dead-letter delete strict jobs --yes")
 

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.compatibility import archives, batches_and_waits, departures, features, remoting, turns
+from tests.compatibility import archives, batches_and_waits, departures, features, remoting, replays, turns
 from tests.compatibility.cli import Cli
 from tests.compatibility.comparison import recorded_part
 from tests.compatibility.device import Device
@@ -129,6 +129,8 @@ def check_that_every_feature_continues(archive, tmp_path, *, from_backup):
                 turns.check_work(administrator, f"{tenant}-turns", notes[tenant]["turns"])
             if "departures" in notes[tenant]:  # Recorded since 0.9.0.
                 departures.check_work(administrator, f"{tenant}-left", notes[tenant]["departures"])
+            if "replays" in notes[tenant]:  # Recorded since 0.11.0.
+                replays.check_work(administrator, f"{tenant}-replays", notes[tenant]["replays"])
         # A new backup shares files with the recorded one.
         administrator.run("backup create", tmp_path / "backup")
         administrator.run("backup verify --all", tmp_path / "backup")

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 HELD = {"TALLYMQ_HOLD_UPGRADES": "true"}
 ONE_SHARD = SETTINGS | {"shards": 1}
-RELEASED_FORMAT = 17
+RELEASED_FORMAT = 18
 
 
 @pytest.fixture(scope="module")

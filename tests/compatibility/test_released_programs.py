@@ -51,10 +51,6 @@ def copy(tmp_path_factory):
     (folder / "build").symlink_to(ROOT / "build")
     # It names the library's version, which is the one change that a user makes.
     shutil.copy(ROOT / "examples/java/pom.xml", folder / "examples/java")
-    # The release needed a second Python for Django 6, which today's Python has.
-    tasks = folder / "tests/examples/test_tasks.py"
-    text = tasks.read_text("utf-8").replace(", pytest.mark.needs_python314", "").replace("PYTHON314, ROOT", "ROOT")
-    tasks.write_text(text.replace("PYTHON314", repr(sys.executable)), "utf-8")
     return folder
 
 

@@ -1,4 +1,4 @@
-"""What the last release's sink stored is still stored, or refused by name, on servers in and outside UTC."""
+"""What the sink of 0.10.0 stored is still stored, or refused by name, on servers in and outside UTC."""
 
 import json
 from pathlib import Path

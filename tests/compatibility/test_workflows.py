@@ -5,7 +5,15 @@ import pytest
 from tests.compatibility import tables
 from tests.compatibility.adoption import adopt_if_moved
 from tests.compatibility.deployment import restored
-from tests.compatibility.releases import VERSION_0_3, code_of, is_since, recording_id, recordings, soak_unless
+from tests.compatibility.releases import (
+    VERSION_0_3,
+    VERSION_0_11,
+    code_of,
+    is_since,
+    recording_id,
+    recordings,
+    soak_unless,
+)
 from tests.compatibility.workflows import PROGRAM, REPLIES, STAGES, insert_row
 from tests.support.releases import LATEST_RELEASE
 from tests.support.waiting import wait_for
@@ -20,6 +28,9 @@ EVENTS = [
     *(f"{name}: {what}" for name in FAILED for what in ("reserve", "release", "failed")),
     *("done: exists", "paid pruned", "paid done"),
 ]
+# Since 0.11.0, an operator has aborted one saga and closed another, whose first command was under way.
+ENDED = {"aborted": "failed", "closed": "closed"}
+ENDED_EVENTS = ["aborted: reserve", "aborted: release", "aborted: failed", "closed: reserve"]
 # The relays of 0.2.0 shipped rows as half messages.
 HALF_MESSAGE_STAGES = ("prepared", "marked", "shipped", "waiting")
 
@@ -51,15 +62,19 @@ def shop(recording, tmp_path_factory):
         yield deployment
 
 
+def events_of(archive):
+    return sorted(EVENTS + ENDED_EVENTS if is_since(archive, VERSION_0_11) else EVENTS)
+
+
 def finish_sagas(shop, archive):
     shop.run(PROGRAM, "start", "done", "new")
     shop.cli.run("saga retry stuck", shop.database_url)
-    shop.wait_for_events(*EVENTS)
+    shop.wait_for_events(*events_of(archive))
     adopt_if_moved(archive, shop.cli, shop.engine, "shop")
     shop.cli.run("transaction list --in-doubt --group shop", until=lambda found: not found)
     shop.wait_until_finished("store", "reserve")
     shop.wait_until_finished("shop", REPLIES)
-    assert shop.events() == sorted(EVENTS)
+    assert shop.events() == events_of(archive)
 
 
 def messages(shop, topic):
@@ -79,9 +94,10 @@ def test_sagas_finish_and_a_replay_repeats_nothing_even_where_rows_were_pruned(s
             (letter,) = shop.dead_letters("store", topic)
             assert (letter["offset"], reason in letter["reason"]) == (0, True)
         shop.wait_until_finished("shop", REPLIES)
-    assert shop.events() == sorted(EVENTS)
+    assert shop.events() == events_of(recording[0])
+    ended = ENDED if is_since(recording[0], VERSION_0_11) else {}
     states = {each["id"]: each["state"] for each in shop.cli.run("saga list", shop.database_url)}
-    assert states == dict.fromkeys(DONE[1:], "done") | dict.fromkeys(FAILED, "failed")
+    assert states == dict.fromkeys(DONE[1:], "done") | dict.fromkeys(FAILED, "failed") | ended
 
 
 def test_outbox_and_relay_rows_enter_their_topics_once_and_in_order(shop, recording):

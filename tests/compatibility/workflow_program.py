@@ -24,6 +24,8 @@ HELD = {
     ("compensating", "release"): PENDING_S,
     ("confirming", "confirm"): PENDING_S,
     ("timing-out", "charge"): DAY_S // 2,
+    ("aborted", "charge"): DAY_S // 2,
+    ("closed", "reserve"): PENDING_S,
 }
 
 

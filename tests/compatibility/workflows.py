@@ -69,6 +69,8 @@ def _sagas(shop: Deployment) -> None:
             shop.wait_for_events("failed: failed")
             shop.cli.run("saga list --state stuck", shop.database_url, until=bool)
             shop.cli.run("group show store", until=lambda it: sum(q["waiting"] for q in it["queues"]) == len(HELD))
+        shop.run("tallymq.cli", "saga", "abort", "aborted", "--yes", shop.database_url)
+        shop.run("tallymq.cli", "saga", "close", "closed", "--reason", "settled", "--yes", shop.database_url)
         shop.run(PROGRAM, "start", "replied")
         shop.wait_for_events("replied: reserve")
         shop.cli.run("transaction list --in-doubt", until=lambda found: not found)

@@ -18,11 +18,7 @@ from tests.support.toolchains import QUICK_JVM, compile_maven, run
 pytestmark = [pytest.mark.long, pytest.mark.needs_java]
 
 RELEASED_JAR = RECORDINGS / LATEST_RELEASE / "java-api.jar"
-CHANGED_DEFAULTS = {
-    "tallymq.database-tcp-timeout": ("0", "30s"),
-    "tallymq.refuse-renamed": (False, True),
-    "tallymq.start-handlers": ("early", "when-ready"),
-}
+CHANGED_DEFAULTS = {}
 """The intended changes, each from its old default to its new one. CHANGELOG.md has their steps under "Upgrading"."""
 QUICK_TOOL = [f"-J{option}" for option in QUICK_JVM]
 CHANGED_SOURCES = {
