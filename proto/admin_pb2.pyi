@@ -785,16 +785,20 @@ class MoveGroupReply(_message.Message):
     def __init__(self, topics: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StartGroupRequest(_message.Message):
-    __slots__ = ("group", "topic", "like", "dry_run")
+    __slots__ = ("group", "topic", "like", "dry_run", "tags", "where")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     LIKE_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
+    WHERE_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     like: str
     dry_run: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., like: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+    tags: str
+    where: str
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., like: _Optional[str] = ..., dry_run: bool = ..., tags: _Optional[str] = ..., where: _Optional[str] = ...) -> None: ...
 
 class StartGroupReply(_message.Message):
     __slots__ = ("unread", "dead_letters", "is_repeat")

@@ -293,8 +293,8 @@ class Error(StrEnum):
     )
     FILTER_CONFLICT = _row(
         "TXN-046 FILTER_CONFLICT FAILED_PRECONDITION",
-        "A live consumer of the group has another filter on this topic.",
-        "Use that filter or another group, or stop those consumers first. One that polls counts as live for 10 s.",
+        "A group has another filter on this topic, which a live consumer states or an operator has set.",
+        "Use that filter, or stop those consumers, or change an operator's filter with `tallymq group update`.",
     )
     FILTER_CHANGED = _row(
         "TXN-047 FILTER_CHANGED UNAVAILABLE",

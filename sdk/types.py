@@ -250,7 +250,8 @@ class SubscribeOptions(TypedDict, total=False):
             program's speed.
         tags: The group gets only messages with one of these tags: "paid || refunded", or "*" for any. With `where`,
             this replaces the group's filter on the topic; without either, only an operator's applies. Starting raises
-            `FilterConflict` while a live consumer of the group has another filter, and `IllegalFilter` for bad syntax.
+            `FilterConflict` if an operator has set another filter or a live consumer of the group states one, and
+            `IllegalFilter` for bad syntax.
         where: The group gets only messages whose headers meet this SQL-92 condition: "region = 'eu' AND amount > 100".
         broadcast: Get every message, by default from the start of this consumer on, without a group. Nothing is
             acknowledged, retried or remembered, and the filter is this consumer's own.

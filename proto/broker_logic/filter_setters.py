@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import Filter, is_same
 from tallymq.proto.broker_logic.scanning import filter_after, group_filter
 from tallymq.txn.consumption.group_options import has_consumers_filter, options_of
@@ -15,6 +16,21 @@ from tallymq.txn.model.types import FilterSetter, GroupOptions
 def inherited_filter(info: GroupInfo | None, topic: str) -> Filter:
     """Return the filter that applies to a consumer that states none."""
     return Filter() if has_consumers_filter(info, topic) else group_filter(info, topic)
+
+
+def check_replaceable(info: GroupInfo | None, topic: str, wanted: Filter) -> None:
+    """Raise Refused FILTER_CONFLICT if a consumer states a filter that differs from an operator's.
+
+    The consumer's filter would end with that consumer, as after a brief rollback, and the group would then have none.
+    """
+    operators = inherited_filter(info, topic)
+    if info is not None and operators != Filter() and not is_same(wanted, operators):
+        raise Refused(
+            Error.FILTER_CONFLICT,
+            f"group {info.name} on {topic} has {operators}",
+            message="An operator has set another filter for the group, so this consumer gets no messages.",
+            hint="Give the consumer that filter or none, or change the group's with `tallymq group update`.",
+        )
 
 
 def lacks_setter(info: GroupInfo | None, topic: str) -> bool:

@@ -73,7 +73,12 @@ def is_same(first: Filter, second: Filter) -> bool:
 
 def conflict(group: str, topic: str, current: Filter) -> Refused:
     """Return the error for a filter that differs from that of a group's live consumers."""
-    return Refused(Error.FILTER_CONFLICT, f"group {group} on {topic} has {current}")
+    return Refused(
+        Error.FILTER_CONFLICT,
+        f"group {group} on {topic} has {current}",
+        message="A live consumer of the group has another filter on this topic.",
+        hint="Use that filter or another group, or stop those consumers first. One that polls counts as live for 10 s.",
+    )
 
 
 @lru_cache(maxsize=COMPILED_MAX)

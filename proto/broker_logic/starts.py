@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.departures import Stake, require_unused
 from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.filter_setters import inherited_filter
+from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.validation import check_name
 from tallymq.txn.consumption.starting import COPIED_MAX
 from tallymq.txn.model.answers import TopicInfo
@@ -51,8 +53,8 @@ def earlier_start(metadata: View, group: str, topic: str, like: str) -> Reset | 
     return next((each for each in logged if (each.topic, each.like) == (topic, like) and each.time_ms > left_ms), None)
 
 
-def plan_start(metadata: View, topic: TopicInfo, new: Party, other: Party) -> Start:
-    """Return what a group gets by starting like another. Raises Refused."""
+def plan_start(metadata: View, topic: TopicInfo, new: Party, other: Party, stated: Filter | None) -> Start:
+    """Return what a group gets by starting like another, with the filter that the request `stated`. Raises Refused."""
     if topic.deleting:
         raise Refused(Error.TOPIC_DELETING, topic.name)
     if any(each.is_started for each in new.stakes):
@@ -69,6 +71,8 @@ def plan_start(metadata: View, topic: TopicInfo, new: Party, other: Party) -> St
             message="The other group has never read the topic, or has left it.",
             hint=f"`tallymq topic show {topic.name}` lists the topic's groups.",
         )
+    if stated is None:
+        _require_filter(metadata, topic.name, new.name, other.name)
     for party in (other, new):
         message = "A group is reading the topic, so nothing was changed."
         require_unused(party.name, topic.name, party.stakes, is_read=party.is_read, message=message)
@@ -79,10 +83,23 @@ def plan_start(metadata: View, topic: TopicInfo, new: Party, other: Party) -> St
             raise Refused(
                 Error.OUT_OF_RANGE,
                 f"{other.name} has {count:,} on queue {stake.queue}, and the limit is {COPIED_MAX:,}",
-                message="The other group has too many waiting messages and dead letters.",
+                message="The other group has too many dead letters and messages that wait for a retry or their key.",
                 hint="Let it finish some of them, or redrive or discard its dead letters.",
             )
     return Start(sum(each.unread for each in other.stakes), sum(each.dead_letters for each in other.stakes))
+
+
+def _require_filter(metadata: View, topic: str, group: str, like: str) -> None:
+    """Refuse a start after which the handler would get the messages that an operator's filter has kept from it."""
+    # A filter in a consumer's code needs no check, because it moves with the handler.
+    others = inherited_filter(lookup.group(metadata, like), topic)
+    if others != Filter() and inherited_filter(lookup.group(metadata, group), topic) == Filter():
+        raise Refused(
+            Error.FILTER_CONFLICT,
+            f"{like} has {others}",
+            message="The other group has a filter and this one would get every message, so nothing was changed.",
+            hint="State the group's filter with `--tags` and `--where`, or pass `--tags '*'` if it has none.",
+        )
 
 
 def begin_command(group: str, topic: TopicInfo, other: Party, by: str) -> BeginReset:

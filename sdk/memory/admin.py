@@ -36,6 +36,7 @@ from tallymq.proto.broker_logic import (
     unfinished,
 )
 from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.filters import filter_of
 from tallymq.proto.broker_logic.group_claims import GroupClaims
 from tallymq.proto.broker_logic.group_options import check_update, hold_command, update_of
 from tallymq.proto.broker_logic.groups import (
@@ -308,14 +309,16 @@ class Admin:
 
     def start_group(self, request: pb.StartGroupRequest) -> pb.StartGroupReply:
         """Start a group where another one stands."""
+        stated = filter_of(request.tags, request.where)
         starts.check_start(request.group, request.topic, request.like)
         topic = self._topic(request.topic)
         if starts.earlier_start(self._view, request.group, topic.name, request.like):
             return starts.start_message(starts.Start(is_repeat=True))
         other = self._party(self._group(request.like).name, topic)
-        start = starts.plan_start(self._view, topic, self._party(request.group, topic), other)
+        start = starts.plan_start(self._view, topic, self._party(request.group, topic), other, stated)
         if not request.dry_run:
-            self.update_group(pb.UpdateGroupRequest(name=request.group, topic=topic.name, create=True))
+            options = None if stated is None else pb.GroupOptions(tags=stated.tags, where=stated.where)
+            self.update_group(pb.UpdateGroupRequest(name=request.group, topic=topic.name, options=options, create=True))
             self._carry_out(starts.begin_command(request.group, topic, other, ""))
         return starts.start_message(start)
 

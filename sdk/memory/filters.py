@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from tallymq.memory.state import State
 from tallymq.proto.broker_logic.errors import Error, Refused
-from tallymq.proto.broker_logic.filter_setters import with_setter
+from tallymq.proto.broker_logic.filter_setters import check_replaceable, with_setter
 from tallymq.proto.broker_logic.filters import Filter, conflict, is_same
 from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.proto.broker_logic.scanning import GroupScan, filter_update, group_filter
@@ -27,6 +27,7 @@ def claim(state: State, live: Iterable[ConsumerOptions], group: str, topic: str,
     """Make `wanted` the group's filter on a topic. Raises Refused."""
     if not state.queue_count(topic):
         raise Refused(Error.UNKNOWN_TOPIC, topic)
+    check_replaceable(lookup.group(state.shard.view, group), topic, wanted)
     check_free(state, live, group, topic, wanted)
     if not is_same(wanted, group_filter(lookup.group(state.shard.view, group), topic)):
         state.ensure_group(group)

@@ -492,6 +492,22 @@ def test_a_topic_moves_to_a_new_group_only_if_the_file_says_where_that_starts(si
     assert admin.describe_group(f"{site.name}-stock").topics == ()
 
 
+@pytest.mark.parametrize(("line", "tags"), [('tags = "paid"', "paid"), ('tags = "*"', None)])
+def test_a_start_like_a_group_with_a_filter_needs_a_filter_or_a_star_in_the_file(site, line, tags):
+    admin = site.tally.admin
+    site.expect_applied('[topics.$]\n[groups.$-stock.topics.$]\ntags = "paid"')
+    admin.reset_group(f"{site.name}-stock", site.name, to="latest")
+    moved = AFTER_SPLIT + 'start-like = "$-stock"\n'
+
+    refused = site.apply(moved, flags="--yes")
+    assert (refused.code, 'tags = "*"' in refused.out) == (4, True)
+    assert f"{site.name}-reports" not in admin.list_groups()
+
+    site.expect_applied(moved + line, flags="--yes")
+    options = admin.describe_group(f"{site.name}-reports").group.topic_options.get(site.name)
+    assert (options and options.tags) == tags
+
+
 def test_a_start_like_a_misspelt_group_is_refused_but_not_one_like_a_group_that_never_read(site):
     site.expect_applied(BEFORE_SPLIT)
     assert site.apply(AFTER_SPLIT + 'start-like = "$-stok"', flags="--yes").code == 4

@@ -243,7 +243,7 @@ LIST_MAX = {
     "Participants.halves": validation.PARTICIPANTS_MAX, "Shipment.batches": batches.BATCHES_MAX,
 }  # fmt: skip
 SHARDS_MAX = next(setting.high for setting in settings.CORE_SETTINGS if setting.key == "shards")
-FILTERED = ("SubscribeStart", "FetchRequest", "ClaimFilterRequest", "ReadRequest", "GroupOptions")
+FILTERED = ("SubscribeStart", "FetchRequest", "ClaimFilterRequest", "ReadRequest", "GroupOptions", "StartGroupRequest")
 SELECTIONS = [f"{verb}DeadLettersRequest" for verb in ("Browse", "Redrive", "Discard")] + [
     "RedriveUnlessOvertakenRequest"
 ]

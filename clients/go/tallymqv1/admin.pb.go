@@ -4402,7 +4402,13 @@ type StartGroupRequest struct {
 	// Name of the other group. [name, 1 to 255 bytes]
 	Like string `protobuf:"bytes,3,opt,name=like,proto3" json:"like,omitempty"`
 	// True: only count, and change nothing.
-	DryRun        bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// With `where`, the filter that the group gets on the topic, as an operator's: tags as in `a || b`, or `*` for any.
+	// If both are empty, it keeps its own. That is rejected (FILTER_CONFLICT) if only the other group has an operator's
+	// filter. [text, 0 to 1,024 bytes]
+	Tags string `protobuf:"bytes,5,opt,name=tags,proto3" json:"tags,omitempty"`
+	// An SQL-92 condition on the headers that a message must also meet. [text, 0 to 2,048 bytes]
+	Where         string `protobuf:"bytes,6,opt,name=where,proto3" json:"where,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4463,6 +4469,20 @@ func (x *StartGroupRequest) GetDryRun() bool {
 		return x.DryRun
 	}
 	return false
+}
+
+func (x *StartGroupRequest) GetTags() string {
+	if x != nil {
+		return x.Tags
+	}
+	return ""
+}
+
+func (x *StartGroupRequest) GetWhere() string {
+	if x != nil {
+		return x.Where
+	}
+	return ""
 }
 
 // What the group has got, or would get. Unless it was a dry run, it has its position on every shard.
@@ -21108,12 +21128,14 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"(\n" +
 	"\x0eMoveGroupReply\x12\x16\n" +
-	"\x06topics\x18\x01 \x03(\tR\x06topics\"l\n" +
+	"\x06topics\x18\x01 \x03(\tR\x06topics\"\x96\x01\n" +
 	"\x11StartGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x12\n" +
 	"\x04like\x18\x03 \x01(\tR\x04like\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"i\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x12\n" +
+	"\x04tags\x18\x05 \x01(\tR\x04tags\x12\x14\n" +
+	"\x05where\x18\x06 \x01(\tR\x05where\"i\n" +
 	"\x0fStartGroupReply\x12\x16\n" +
 	"\x06unread\x18\x01 \x01(\x04R\x06unread\x12!\n" +
 	"\fdead_letters\x18\x02 \x01(\x04R\vdeadLetters\x12\x1b\n" +

@@ -3370,8 +3370,8 @@ type SubscribeStart struct {
 	// The time for START_AT_TIME; otherwise 0. [Unix ms, 0 to 2^52]
 	StartAtTimeMs int64 `protobuf:"varint,9,opt,name=start_at_time_ms,json=startAtTimeMs,proto3" json:"start_at_time_ms,omitempty"`
 	// With `where`, the group's filter on this topic: tags as in `a || b`, or `*` for any. It replaces the stored filter,
-	// unless a live consumer states that one (FILTER_CONFLICT). If both are empty, only an operator's filter applies. A
-	// server without ClaimFilter ignores both. [text, 0 to 1,024 bytes]
+	// unless an operator has set that one or a live consumer states it (FILTER_CONFLICT). If both are empty, only an
+	// operator's filter applies. A server without ClaimFilter ignores both. [text, 0 to 1,024 bytes]
 	Tags string `protobuf:"bytes,10,opt,name=tags,proto3" json:"tags,omitempty"`
 	// An SQL-92 condition on the headers that a message must also meet. [text, 0 to 2,048 bytes]
 	Where string `protobuf:"bytes,11,opt,name=where,proto3" json:"where,omitempty"`

@@ -40,13 +40,13 @@ def plan_groups(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
             status = (listed[name] or run.reader.outline_group(name)) if name in listed else None
             started = status.started if status else set()
             readers |= {(name, topic) for topic in started}
-            starts = {topic: on_topic.get("start") for topic, on_topic in wanted.get("topics", {}).items()}
+            topics = wanted.get("topics", {})
             # An earlier run may have created the group. A rename can be undone until a consumer starts.
             if not started and not (status and status.missing_shards):
-                new_groups[name] = [topic for topic, start in starts.items() if start is None]
+                new_groups[name] = [topic for topic, on_topic in topics.items() if "start" not in on_topic]
             newcomers += [
-                Newcomer(name, topic, start, is_held=status is not None and topic in status.topics)
-                for topic, start in starts.items()
+                Newcomer(name, topic, on_topic, is_held=status is not None and topic in status.topics)
+                for topic, on_topic in topics.items()
                 if topic not in started
             ]
             _plan_group_with_topics(run, plan, name, wanted, status)

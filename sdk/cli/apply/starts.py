@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from tallymq.cli.apply.files import Start
+from tallymq.cli.apply.files import Settings, Start
 from tallymq.cli.apply.plan import Change, Phase, Plan, Step
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
@@ -21,8 +21,23 @@ class Newcomer:
 
     group: str
     topic: str
-    start: Start | None
+    settings: Settings
+    """What the files say of the group on this topic."""
     is_held: bool
+
+    @property
+    def start(self) -> Start | None:
+        """Where it starts, if the files say so."""
+        start: Start | None = self.settings.get("start")
+        return start
+
+    @property
+    def stated_filter(self) -> Settings:
+        """The arguments of `start_group` for the filter in the files. There are none unless the files name one."""
+        if self.settings.keys().isdisjoint(("tags", "where")):
+            return {}
+        # The files' `*` was read as an empty text, which would state nothing.
+        return {"tags": self.settings.get("tags") or "*", "where": self.settings.get("where")}
 
 
 def plan_starts(run: Run, plan: Plan, newcomers: Sequence[Newcomer], readers: Collection[tuple[str, str]]) -> None:
@@ -72,8 +87,14 @@ def _plan_start_like(run: Run, plan: Plan, newcomer: Newcomer, like: str, *, may
     topic = newcomer.topic
     with plan.trying(f"group {name} cannot start on {topic} like {like}"):
         try:
-            found = run.reader.start_group(name, topic, like=like, dry_run=True)
+            found = run.reader.start_group(name, topic, like=like, dry_run=True, **newcomer.stated_filter)
         except Failure as failure:
+            if failure.name == Error.FILTER_CONFLICT:
+                plan.refusals.append(
+                    f"group {name} cannot start on {topic} like {like}: {failure.message} Give it tags or where "
+                    f'in [groups.{_key(name)}.topics.{_key(topic)}], or tags = "*" if it has no filter.'
+                )
+                return
             if failure.name != Error.UNKNOWN_GROUP:
                 raise
             finding = f"{name} is to start like {like}, which has no position on {topic}."
@@ -83,7 +104,7 @@ def _plan_start_like(run: Run, plan: Plan, newcomer: Newcomer, like: str, *, may
                 plan.refusals.append(f"group {finding} Correct the name, or give it a start-at instead.")
             return
         change = Change("start-like", None, f"{like}, with {gains(found)}")
-        start = partial(run.writer.start_group, name, topic, like=like)
+        start = partial(run.writer.start_group, name, topic, like=like, **newcomer.stated_filter)
         plan.steps.append(Step(Phase.STARTS, "update", "group", name, [change], start, topic))
 
 

@@ -2,7 +2,7 @@
 
 A filter must not change while a live consumer has subscribed with it. Each node and gateway with such a consumer keeps
 a `hold_filter` call open here, called a *hold* (`filter_holds`). Holds are not replicated, so a new leader delays
-changes until the holds have had time to arrive.
+changes until the holds have had time to arrive. A consumer never changes an operator's filter.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 import structlog
 
-from tallymq.proto.broker_logic.filter_setters import lacks_setter, mirrored_update, with_setter
+from tallymq.proto.broker_logic.filter_setters import check_replaceable, lacks_setter, mirrored_update, with_setter
 from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of
 from tallymq.proto.broker_logic.scanning import filter_update, group_filter
 from tallymq.proto.broker_logic.validation import check_name
@@ -70,7 +70,11 @@ class FilterClaims:
         cluster, metadata = self._cluster, self._cluster.metadata
         await cluster.catch_up(metadata)
         cluster.topic(topic)
+        # Waiting for the live consumers to leave would be in vain, and its error would advise stopping them.
+        check_replaceable(self._group(group), topic, wanted)
         async with self.changing(group, topic, wanted):
+            # An operator may have set the filter while this call waited.
+            check_replaceable(self._group(group), topic, wanted)
             current = self._current(key)
             if not is_same(wanted, current) and not may_change:
                 raise conflict(group, topic, current)

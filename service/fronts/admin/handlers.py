@@ -13,6 +13,7 @@ from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic import dead_letters, delayed, quotas, reconciliation, resets, unfinished
 from tallymq.proto.broker_logic.departures import departure_message
 from tallymq.proto.broker_logic.encoding import delivery_message, transaction_message
+from tallymq.proto.broker_logic.filters import filter_of
 from tallymq.proto.broker_logic.group_options import update_of
 from tallymq.proto.broker_logic.groups import group_message, settings_message, settings_of
 from tallymq.proto.broker_logic.purges import purge_of
@@ -198,7 +199,7 @@ class Admin(AccessHandlers):
         return pb.MoveGroupReply(topics=topics)
 
     async def start_group(self, request: pb.StartGroupRequest, principal: Principal) -> pb.StartGroupReply:
-        arguments = principal, request.group, request.topic, request.like
+        arguments = principal, request.group, request.topic, request.like, filter_of(request.tags, request.where)
         return start_message(await self._call(StartAdmin.start_group, *arguments, dry_run=request.dry_run))
 
     async def list_dead_letters(

@@ -192,7 +192,7 @@ def _wait_ms(request: pb.ReceiveMessageRequest) -> int:
 
 
 def _filter(given: pb.FilterExpression) -> tuple[str, str]:
-    """Return the tags and the condition. A consumer always states its filter, so that `*` removes a stored one."""
+    """Return the tags and the condition. A consumer always states its filter, so that `*` ends an earlier one."""
     if given.type not in (pb.FILTER_TYPE_UNSPECIFIED, pb.TAG, pb.SQL):
         raise Rejected(pb.ILLEGAL_FILTER_EXPRESSION, f"The filter type {given.type} is unknown.")
     try:

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from tallymq import Postpone, Reject, Tally
-from tallymq.exceptions import GroupInUse, OutOfRange, UnknownGroup
+from tallymq.exceptions import FilterConflict, GroupInUse, IllegalFilter, OutOfRange, UnknownGroup
 from tests.support.waiting import WAIT_S, wait_for
 
 
@@ -92,6 +92,48 @@ def test_it_is_refused_while_the_old_group_reads_the_topic(split):
         with pytest.raises(GroupInUse, match=f"{split.old} reads"):
             split.start()
     assert split.new not in split.groups
+
+
+@pytest.fixture
+def filtered(split):
+    """The old group has an operator's filter, and two unread messages of which one matches."""
+    split.admin.create_group(split.old, topic=split.orders)
+    split.admin.update_group(split.old, topic=split.orders, tags="paid")
+    split.admin.reset_group(split.old, split.orders, to="latest")
+    for tag in ("cancelled", "paid"):
+        split.tally.publish(split.orders, tag, key="order-1", tag=tag)
+    return split
+
+
+def test_an_operators_filter_is_not_dropped_in_silence(filtered):
+    for dry_run in (True, False):
+        with pytest.raises(FilterConflict, match="has tags paid"):
+            filtered.start(dry_run=dry_run)
+    with pytest.raises(IllegalFilter):
+        filtered.start(where="n >")
+    assert filtered.new not in filtered.groups
+
+
+@pytest.mark.parametrize(("tags", "expected"), [("paid", ["paid"]), ("*", ["cancelled", "paid"])])
+def test_the_new_group_states_its_filter_or_that_it_has_none(filtered, tags, expected):
+    filtered.start(tags=tags)
+    assert filtered.read(filtered.new, len(expected)) == expected
+
+
+def test_a_group_with_a_filter_of_its_own_states_none(filtered):
+    filtered.admin.create_group(filtered.new, topic=filtered.orders)
+    filtered.admin.update_group(filtered.new, topic=filtered.orders, tags="cancelled")
+    filtered.start()
+    assert filtered.read(filtered.new, 1) == ["cancelled"]
+
+
+def test_a_filter_in_the_old_consumers_code_need_not_be_stated(split):
+    split.tally.publish(split.orders, "first", tag="paid")
+    with Tally(split.url) as old:
+        for message in old.receive(split.orders, group=split.old, tags="paid", limit=1):
+            message.ack()
+    assert split.admin.describe_group(split.old).group.filter_setters == {split.orders: "consumer"}
+    assert split.start().unread == 0
 
 
 def test_it_needs_a_position_to_copy_and_none_to_lose(split):

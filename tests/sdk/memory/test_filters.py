@@ -41,14 +41,17 @@ def test_a_group_gets_what_matches_and_the_rest_counts_as_done(tally):
     assert tally.admin.describe_group("g").lag == 0
 
 
-def test_a_consumer_without_a_filter_gets_an_operators_and_a_star_clears_it(tally):
+def test_a_consumer_without_a_filter_gets_an_operators_and_one_with_another_is_refused(tally):
     tally.admin.create_group("g")
     assert tally.admin.update_group("g", topic="orders", tags="c").topic_options["orders"].tags == "c"
     publish(tally, range(6))
     assert drain(tally.receive("orders", group="g", idle_timeout_s=0.1)) == [2, 5]
     publish(tally, range(6, 9))
-    assert drain(tally.receive("orders", group="g", tags="*", limit=3)) == [6, 7, 8]
-    assert not tally.admin.describe_group("g").group.topic_options
+    for other in ("*", "a || c"):
+        with pytest.raises(FilterConflict, match=r"(?s)An operator has set another filter.*has tags c"):
+            tally.receive("orders", group="g", tags=other)
+    assert drain(tally.receive("orders", group="g", tags="c", limit=1)) == [8]
+    assert tally.admin.describe_group("g").group.filter_setters == {"orders": "operator"}
 
 
 def test_a_filter_that_was_removed_from_the_code_skips_nothing(tally):

@@ -63,6 +63,7 @@ ARGUMENTS = {
     "ConsumerOptions": ConsumerOptions("", "", 1),
     "FenceSource": SimpleNamespace(topic=""),
     "Filter": Filter(),
+    "Filter | None": None,
     "Frame": Frame([EncodedBatch("", b"", [])]),
     "Grant": Grant("", ""),
     "HalfFrame": HalfFrame([], ""),

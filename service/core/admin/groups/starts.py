@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import structlog
 
+from tallymq.proto.broker_logic.filters import Filter
+from tallymq.proto.broker_logic.scanning import filter_update
 from tallymq.proto.broker_logic.starts import Party, Start, begin_command, check_start, earlier_start, plan_start
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.groups.handlers import GroupAdmin, find_group
@@ -27,9 +29,18 @@ class StartAdmin:
         self._groups = groups
 
     async def start_group(
-        self, principal: Principal, group: str, topic: str, like: str, *, dry_run: bool = False
+        self,
+        principal: Principal,
+        group: str,
+        topic: str,
+        like: str,
+        stated: Filter | None = None,
+        *,
+        dry_run: bool = False,
     ) -> Start:
         """Count what a group gets from another and, unless it is a dry run, copy it on every shard.
+
+        `stated` becomes the group's filter on the topic.
 
         Counting needs the leaders of all the topic's shards. After TIMED_OUT a logged start still completes, and a
         repeated call waits for it.
@@ -44,9 +55,12 @@ class StartAdmin:
         else:
             await find_group(cluster, like)
             other = await self._party(like, info)
-            start = plan_start(metadata.view, info, await self._party(group, info), other)
+            start = plan_start(metadata.view, info, await self._party(group, info), other, stated)
             if not dry_run:
-                await self._groups.update_group(principal, UpdateGroup(group, GroupOptions(topic), ()), create=True)
+                # The filter comes first, so that no consumer finds the position without it.
+                unchanged = UpdateGroup(group, GroupOptions(topic), ())
+                update = unchanged if stated is None else filter_update(group, topic, stated)
+                await self._groups.update_group(principal, update, create=True)
                 await cluster.require(metadata, begin_command(group, info, other, principal.name))
                 log.info("group starts like another", group=group, topic=topic, like=like, by=principal.name)
         if not dry_run:

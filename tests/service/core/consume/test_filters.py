@@ -284,11 +284,45 @@ async def test_an_operators_filter_is_inherited_although_a_consumer_states_it_to
     assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_OPERATOR)]
 
 
+@pytest.mark.parametrize("stated", [{"tags": "a || b"}, {"tags": "*"}, {"tags": "b", "where": "n = 1"}], ids=str)
+async def test_a_consumer_whose_filter_differs_from_an_operators_is_refused(node, stated):
+    await set_filter(node, "b")
+    names = {"consumer_group": "readers", "topic": "orders"}
+    reasons = {
+        await failure(node.messaging.ClaimFilter(pb.ClaimFilterRequest(**names, **stated))),
+        await failure(node.messaging.Fetch(pb.FetchRequest(**names, consumer=2, **stated))),
+        await failure((await subscribe(node, **stated)).read()),
+        await failure(receive(node.simple, **stated)),
+    }
+    assert reasons == {"FILTER_CONFLICT"}
+    assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_OPERATOR)]
+
+
+async def test_a_consumer_that_waits_to_change_a_filter_is_refused_once_an_operator_takes_it_over(node, monkeypatch):
+    monkeypatch.setattr(filter_claims, "LEAVING_S", SECONDS)
+    stream = await started_with_filter(node)
+    claims = node.node.parts.admin.groups.filter_claims
+    await until(lambda: not claims._locks)
+    waiting = asyncio.ensure_future(failure(receive(node.simple, tags="a")))
+    await until(lambda: claims._locks)
+    await set_filter(node, "b")
+    await close(stream)
+    assert await waiting == "FILTER_CONFLICT"
+
+
+async def test_a_consumer_may_state_its_own_filter_once_an_operator_has_cleared_theirs(node):
+    for tags in ("b", "*"):
+        await set_filter(node, tags)
+    await publish(node, "ab")
+    assert numbers(await receive_all(node.simple, 1, tags="a")) == [0]
+
+
 async def test_a_stored_filter_without_a_setter_is_an_operators_until_a_consumer_states_it(node):
     cluster = node.node.parts.cluster
     await ensure_in_metadata(cluster, "readers")
     await cluster.require(cluster.metadata, scanning.filter_update("readers", "orders", Filter("b")))
     assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_OPERATOR)]
+    assert await failure(receive(node.simple, tags="a")) == "FILTER_CONFLICT"
     await receive(node.simple, tags="b")
     assert await stored_filters(node) == [("b", admin_pb2.FILTER_SETTER_CONSUMER)]
 

@@ -146,10 +146,11 @@ async def test_the_latest_change_of_a_filter_reaches_both_sites(sites):
 
 
 @pytest.mark.usefixtures("consumed")
-async def test_a_consumers_filter_is_not_copied_and_ends_the_copy_of_an_operators(sites):
+async def test_a_consumers_filter_is_not_copied_when_it_follows_an_operators(sites):
     paris, tokyo = sites
     await paris.set_filter("paid")
     await until(lambda: tokyo.filter() == "paid")
+    await paris.set_filter("")
     claim = ClaimFilterRequest(consumer_group="g", topic="t", tags="refunded")
     await paris.node.messaging.ClaimFilter(claim, timeout=SECONDS)
     await exchange_positions(*sites)

@@ -8,6 +8,7 @@ import json
 
 import pytest
 
+from tallymq.proto import admin_pb2
 from tallymq.service.fronts.http.json_text import DEPTH_MAX, as_json
 from tests.service.fronts.http.client import Http
 from tests.support.service.publishing import compressed, publish_records
@@ -217,6 +218,14 @@ async def test_a_draining_node_ends_long_polls_and_rejects_new_calls(http: Http)
     await http.node.node.drain(grace_s=30)
     assert (await poll).status in (200, 503)
     assert (await http.send(PUBLISH, data=b"a")).problem == (503, "SHUTTING_DOWN")
+
+
+async def test_receive_is_refused_with_a_filter_that_differs_from_an_operators(http: Http) -> None:
+    update = admin_pb2.UpdateGroupRequest(name="billing", topic="orders", options={"tags": "a"}, create=True)
+    await http.node.admin.UpdateGroup(update)
+    refused = await http.send(f"{RECEIVE}?tags=b")
+    assert refused.problem[1] == "FILTER_CONFLICT"
+    assert b"An operator has set another filter" in refused.body
 
 
 async def test_receive_and_read_take_a_filter_and_read_continues_from_its_cursor(http: Http) -> None:

@@ -6,7 +6,9 @@ import pytest
 
 from tallymq import AsyncTally
 from tallymq.proto import rocketmq_pb2 as pb
+from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.groups import GroupSettings
+from tallymq.proto.broker_logic.scanning import filter_update
 from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.fronts.rocketmq.messages import milliseconds
 from tests.service.fronts.rocketmq.support import Client, handle_of, message, named
@@ -18,6 +20,12 @@ DEAD = "%DLQ%readers"
 def push_settings(*topics, **fields):
     subscription = pb.Subscription(group=named("readers"), subscriptions=[{"topic": named(each)} for each in topics])
     return {"client_type": pb.PUSH_CONSUMER, "subscription": subscription, **fields}
+
+
+async def test_the_default_filter_does_not_erase_an_operators(client, admin):
+    await admin.groups.update_group(SYSTEM, filter_update("readers", "orders", Filter("paid")), create=True)
+    assert (await client.poll())[0] == pb.ILLEGAL_FILTER_EXPRESSION
+    assert (await client.poll(filter_expression=pb.FilterExpression(expression="paid")))[0] == pb.MESSAGE_NOT_FOUND
 
 
 async def test_a_push_consumer_gets_its_groups_policy_in_the_form_that_it_understands(client, admin):

@@ -108,6 +108,18 @@ class ListenerTest {
         }
     }
 
+    @Test
+    void tagsThatDifferFromAnOperatorsFilterAreRefused() throws Exception {
+        try (App old = new App("tags=paid").start(Tagged.class)) {
+            Process update = App.cli("group", "update", old.name, "--topic", old.name, "--tags", "paid");
+            assertThat(update.waitFor()).isZero();
+            App other = new App("topic=" + old.name, "tallymq.service=" + old.name, "tags=refunded");
+            assertThatThrownBy(() -> other.start(Tagged.class))
+                    .hasStackTraceContaining("An operator has set another filter")
+                    .hasStackTraceContaining("declare the same tags or none");
+        }
+    }
+
     @AnyPlatform
     @Test
     void aProcessWithoutListenersStillPublishes() throws Exception {

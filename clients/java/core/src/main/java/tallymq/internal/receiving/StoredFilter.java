@@ -15,9 +15,11 @@ record StoredFilter(Listener.Options options) {
     private static final class ConflictException extends TallyException {
         private static final long serialVersionUID = 1;
         private static final String TEXT =
-                "The listener of %s declares the tags '%s', but a running consumer declares another filter. "
-                        + "To change tags in a rolling update, set tallymq.fail-fast=false: the new listeners then "
-                        + "wait until the old ones have stopped. Or stop the old ones first. (%s)";
+                "The listener of %s declares the tags '%s', but its group has another filter. "
+                        + "If an operator has set that filter, declare the same tags or none. "
+                        + "If a running consumer declares it, stop that consumer first, or for a rolling update "
+                        + "set tallymq.fail-fast=false: the new listeners then wait until the old ones have stopped. "
+                        + "(%s)";
 
         ConflictException(Listener.Options options, TallyException cause) {
             super(TEXT.formatted(options.name(), options.tags(), cause.getMessage()), cause);
