@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import math
 import time
 from collections.abc import Awaitable, Callable, Coroutine
@@ -157,6 +158,7 @@ class AsyncReceivedMessage(_HeldMessage):
 
     __slots__ = ()
 
+    @inspect.markcoroutinefunction
     def ack(self) -> Awaitable[None]:
         """Acknowledge the message. See `ReceivedMessage.ack`.
 
@@ -166,6 +168,7 @@ class AsyncReceivedMessage(_HeldMessage):
         self._settle(None)
         return Done()
 
+    @inspect.markcoroutinefunction
     def nack(self, *, delay: Duration | float | None = None, reason: str = "nack()") -> Awaitable[None]:
         """Fail this attempt. See `ReceivedMessage.nack`.
 
@@ -175,6 +178,7 @@ class AsyncReceivedMessage(_HeldMessage):
         self._settle(_nack(delay, reason))
         return Done()
 
+    @inspect.markcoroutinefunction
     def reject(self, reason: str = "rejected") -> Awaitable[None]:
         """Make the message a dead letter at once. See `ReceivedMessage.reject`.
 
@@ -184,6 +188,7 @@ class AsyncReceivedMessage(_HeldMessage):
         self._settle(Nack(reason=cut_reason(str(reason)), dead_letter=True))
         return Done()
 
+    @inspect.markcoroutinefunction
     def release(self) -> Awaitable[None]:
         """Give the message back unhandled. See `ReceivedMessage.release`.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import inspect
 from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
 from types import MethodType
@@ -153,6 +154,9 @@ class operation[**Parameters, Result]:  # noqa: N801 - a decorator, like `proper
 
             return caller._run(start)
 
+        if issubclass(owner, Awaited):
+            # A framework runs any other function in a thread, and drops the coroutine that it returns.
+            inspect.markcoroutinefunction(run)
         return run if caller is None else MethodType(run, caller)
 
 

@@ -160,6 +160,7 @@ class AsyncSaga(BaseSaga):
 
     _takes_async = True
 
+    @inspect.markcoroutinefunction
     def start(
         self,
         tx: object,
