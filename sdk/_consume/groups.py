@@ -21,6 +21,15 @@ GRANT_S_MAX = 1.0
 JOIN_S_MAX = 10.0
 """How long start() waits for the leader of a shard, to fix where a new group starts. It then fails."""
 
+_NEEDS_NEW_TOPIC = (
+    "A retry or a second consumer would change a key's order. Leave ordered= out, or use a new topic, since a topic's "
+    "order cannot be changed."
+)
+_CREATE_ORDERED_TOPIC = (
+    "The in-memory broker creates a missing topic on first use, without key order. Create the topic before that, as "
+    'with declare_topic(name, order="key").'
+)
+
 
 async def join_group(
     cluster: ClusterAccess, spec: ConsumerSpec, calls: LeaseCalls, shards: Sequence[int], deadline: float
@@ -31,10 +40,10 @@ async def join_group(
     """
     await _require_grants(cluster, spec, deadline)
     if spec.ordered == "key" and not spec.takes_unordered_topic and spec.topic not in cluster.routes.ordered_by_key:
+        is_in_memory = not cluster.settings.transport.has_nodes
         raise ConfigurationError(
             f'ordered="key" needs a key-ordered topic, but {spec.topic!r} was created without order="key".',
-            hint="A retry or a second consumer would change a key's order. Leave ordered= out, or use a new topic, "
-            "since a topic's order cannot be changed.",
+            hint=_CREATE_ORDERED_TOPIC if is_in_memory else _NEEDS_NEW_TOPIC,
         )
     if spec.tags.strip() or spec.where.strip():
         # The subscription would meet a conflicting filter only in the background, after start() has returned.

@@ -116,3 +116,10 @@ def test_a_consumer_follows_a_topic_that_is_deleted_and_created_again(cluster, c
         for key in keys:
             tally.publish(name, key, key=key)
         wait_for("the messages of the new topic", lambda: received == keys | {"first"})
+
+
+def test_in_memory_the_refusal_of_key_order_says_to_create_the_topic():
+    with Tally("memory://") as tally:
+        tally.consumer("orders", group="g", ordered="key")(fail)
+        with pytest.raises(ConfigurationError, match=r'declare_topic\(name, order="key"\)'):
+            tally.start()
