@@ -68,6 +68,10 @@ def _replacement(value: Any, encoder: Encoder | None) -> Any:  # noqa: ANN401 - 
         with contextlib.suppress(TypeError):
             if (replaced := encoder(value)) is not value:
                 return replaced
+    return _built_in_replacement(value)
+
+
+def _built_in_replacement(value: Any) -> Any:  # noqa: ANN401 - any value of the application
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, date | time):
