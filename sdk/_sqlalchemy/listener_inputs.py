@@ -18,10 +18,15 @@ _OF_SQLALCHEMY = frozenset({"info", *vars(Session())})
 
 
 class Collected:
-    """The items of the collections in `session.info`, and in unmapped attributes of the session and its objects."""
+    """The items of the collections in `session.info`, in its objects, and in unmapped attributes of the session and of
+    the session's objects.
+    """
 
     def __init__(self, session: Session) -> None:
         holders = [value for key, value in session.info.items() if "tallymq" not in str(key)]
+        # An object in `info` may be a unit of work, with a list of events. Mapped objects are searched below.
+        objects = [each for each in holders if not isinstance(inspect(each, raiseerr=False), InstanceState)]
+        holders += [value for each in objects for value in getattr(each, "__dict__", {}).values()]
         holders += [value for name, value in vars(session).items() if name not in _OF_SQLALCHEMY]
         for state in session.identity_map.all_states():
             holders += [value for name, value in state.dict.items() if name not in state.manager]

@@ -1,7 +1,8 @@
 """Calls the application's `before_commit` listeners under a guard.
 
-They run at each of the application's commits. They run for the real commit too, unless the application has neither
-written nor collected anything since its last commit. `after_commit` runs only after the real commit.
+They run at each of the application's commits. They run for the real commit too, since they may keep events where the
+client cannot see them. If the application has neither written nor collected anything since its last commit, the real
+commit skips those listeners that would repeat their work. `after_commit` runs only after the real commit.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import weakref
+from collections import Counter
 from typing import Any, NamedTuple
 
 from sqlalchemy.orm import InstanceState, Session
@@ -45,6 +47,17 @@ class _Run(NamedTuple):
     """The mapped objects that the listeners have collected on the session."""
     left: Collected
     """What the session held after the run and its flush."""
+    unrepeatable: list[Any]
+    """The listeners whose effects another call could repeat."""
+
+
+class _Effects(NamedTuple):
+    """What a listener can change that a second call would double or overwrite."""
+
+    writes: int
+    unflushed: tuple[int, int, int]
+    messages: int
+    collected: Counter[int] | None
 
 
 def of_application(listeners: Any) -> list[Any]:
@@ -101,12 +114,18 @@ class CommitListeners:
         previous = self._last_run if self._last_run is not None and self._last_run.history is history else None
         before = Collected(self._session)
         if previous is not None and is_repeat and before.ids <= previous.left.ids:
-            return
+            listeners = [each for each in listeners if each not in previous.unrepeatable]
+            if not listeners:
+                return
         waiting = previous.passed_on & before.objects if previous is not None and self.are_paired else set()
         replacer = None
+        unrepeatable = []
         with repeats.recording() as published:
             for listener in listeners:
+                effects = self._effects(published)
                 listener(self._session)
+                if self._effects(published) != effects:
+                    unrepeatable.append(listener)
                 # A later listener may put the objects back.
                 is_intact = not waiting or waiting <= Collected(self._session).objects
                 replacer = None if is_intact else replacer or listener
@@ -121,7 +140,17 @@ class CommitListeners:
         if self.have_run and self.are_paired:
             _site_of(listeners[0]).log_once(logging.WARNING, _OUT_OF_STEP)
         self._session.flush()
-        self._last_run = _Run(history, published, after.objects - before.objects, Collected(self._session))
+        passed_on = after.objects - before.objects
+        self._last_run = _Run(history, published, passed_on, Collected(self._session), unrepeatable)
+
+    def _effects(self, published: set[bytes]) -> _Effects:
+        session = self._session
+        writes = self._guard.history.write_count
+        unflushed = (len(session.new), len(session.dirty), len(session.deleted))
+        if not self.are_paired:
+            # Only the listener itself can clear the events that it publishes, so a second call finds only new ones.
+            return _Effects(writes, unflushed, messages=0, collected=None)
+        return _Effects(writes, unflushed, len(published), Collected(session).ids)
 
     def prepare_real_commit(self) -> None:
         """After the last `run`, keep the real commit from calling the listeners again.

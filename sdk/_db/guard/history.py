@@ -63,6 +63,7 @@ class History:
         self._has_kept_messages = False
         self._has_unreported_work = False
         """Whether the last commit that kept any work kept no message."""
+        self.write_count = 0
         self.has_committed = False
         self.has_rolled_back = False
         self.is_idle = False
@@ -102,6 +103,7 @@ class History:
             return
         self._unit.has_writes |= part.kind is not Kind.MAY_WRITE
         self._unit.may_have_writes = True
+        self.write_count += 1
         if self._writes_first is None:
             self._writes_first = True
 

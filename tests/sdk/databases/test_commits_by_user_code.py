@@ -255,13 +255,13 @@ async def test_a_listener_publishes_the_events_that_follow_the_last_commit(kit, 
 
 
 @only("sqlalchemy-session-pysqlite")
-async def test_the_real_commit_does_not_repeat_a_listeners_message(kit, memory_broker):
+async def test_a_listener_that_publishes_at_every_commit_publishes_at_the_real_one_too(kit, memory_broker):
     with client(kit, memory_broker) as tally, kit.sessions() as db:
         with tally.transaction(db) as tx:
             sqlalchemy.event.listen(db, "before_commit", lambda _session: tx.publish("out", 1))
             kit.run(db, ADD + "1")
             db.commit()
-        assert await books(kit, memory_broker) == (1, 1)
+        assert await books(kit, memory_broker) == (1, 2)
 
 
 @only("sqlite3", "sqlalchemy-asyncsession-aiosqlite")

@@ -1,4 +1,6 @@
-"""A `before_commit` listener runs again for the client's commit only if the program has done more since its own."""
+"""A `before_commit` listener runs again for the client's commit, unless that could only repeat its work."""
+
+from types import SimpleNamespace
 
 import pytest
 from sqlalchemy import create_engine, event, text
@@ -76,6 +78,29 @@ def test_a_listener_runs_again_for_a_write_after_the_commit(run, sessions, path)
     event.listen(sessions, "before_commit", lambda db: kept_events(db) and db.execute(FEE))
     run(lambda db: (debit(db), db.execute(DEBIT)))
     assert balance(path) == 798
+
+
+@pytest.mark.parametrize("has_after_commit", [False, True])
+def test_an_event_that_follows_the_commit_is_sent_wherever_it_waits(run, sessions, path, has_after_commit):
+    waiting = []
+    event.listen(sessions, "before_commit", lambda db: kept_events(db) and db.execute(FEE))
+    if has_after_commit:
+        event.listen(sessions, "after_commit", lambda _db: None)
+    assert run(lambda db: (debit(db), waiting.append(7)), lambda _db: [waiting.pop()] if waiting else []) == [7]
+    assert balance(path) == 899
+
+
+def test_a_listener_that_writes_runs_again_for_an_event_in_an_object_of_info(run):
+    def program(db):
+        db.info["work"] = SimpleNamespace(events=[])
+        debit(db)
+        db.info["work"].events.append(7)
+
+    def events(db):
+        db.execute(FEE)
+        return [db.info["work"].events.pop()] if db.info["work"].events else []
+
+    assert run(program, events) == [7]
 
 
 def test_events_that_after_commit_clears_are_sent_once(run, sessions):
