@@ -167,7 +167,7 @@ class Inbox:
         self._has_called = False
         """Whether the current transaction has got as far as the handler."""
         self._has_handler_failed = False
-        """Whether the handler of the current transaction has raised, and so may have left work running."""
+        """Whether the handler of the current transaction has failed, and so may have left work running."""
         self._published: object = None
         """The result of `Sender.collect`. It is None until the handler of the current transaction has returned."""
         self._horizon = Horizon(group, topic)
@@ -324,7 +324,8 @@ class Inbox:
                 else:
                     yield from guard.finish()
         except Exception as error:
-            self._has_handler_failed = True
+            # A Postpone is routine for a handler that polls, and must not cost a connection each time.
+            self._has_handler_failed = not isinstance(error, Postpone) or guard.has_leftover_task
             guard.explain(error)
             if isinstance(error, Undone) or guard.attempt.cannot_share:
                 self._adapt_to(guard)
@@ -523,6 +524,7 @@ class Inbox:
         """Roll back after an error and give the connection up. Return the error to raise if it was of no use.
 
         A blocked claim keeps the connection, because no handler has used it, and hundreds of such claims may follow.
+        A handler that has postponed its message keeps it too.
         """
         try:
             if (yield from is_on_replica(adapter, connection, cause, has_called=self._has_called)):
@@ -531,7 +533,9 @@ class Inbox:
             yield adapter.rollback(connection)
             if adapter.was_lost(connection):
                 return ConnectionLost
-            if isinstance(cause, bounds.Blocked) and not (self._has_called or self._source.pooled):
+            is_blocked = isinstance(cause, bounds.Blocked) and not self._has_called
+            is_postponed = isinstance(cause, Postpone) and not self._has_handler_failed
+            if (is_blocked or is_postponed) and not self._source.pooled:
                 self._kept = (adapter, connection)
         except Exception:  # noqa: BLE001 - only a broken connection cannot roll back
             return ConnectionLost

@@ -5,18 +5,20 @@ the handler, so it is protected in three periods:
 
 - From the handler's end until the worker gives the connection back or begins again, by a `Lockout`.
 - During a later handler, by `HandlerGuard`. A task is recognized by its context, which a thread does not inherit.
-- In a pool, by `Source.retire`, which closes the connection of a failed handler. After a success, a leftover task looks
-  like the pool's next user.
+- In a pool, by `Source.retire`, which closes the connection of a failed handler. After a success or a `Postpone`, a
+  leftover thread looks like the pool's next user. So does a leftover task after a success.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
 from tallymq._base import flows
+from tallymq._base.call_sites import logged
 from tallymq._base.flows import Flow
 from tallymq._db.adapter import DRIVERS, Adapter
 from tallymq._db.guard import FlowRunner, Guard, Policy
@@ -38,12 +40,13 @@ _user: ContextVar[_Loan | Lockout | None] = ContextVar("tallymq user of a handle
 
 
 def used_late() -> ConfigurationError:
-    """Return the error for the use of a `db` whose handler has ended."""
-    return ConfigurationError(
+    """Log and return the error for the use of a `db` whose handler has ended."""
+    error = ConfigurationError(
         "This is the db of a handler that has ended, so nothing was written.",
         hint="Let the handler wait for every task or thread that uses its db. asyncio.TaskGroup does, but a failed "
-        "gather() does not.",
+        "gather() does not. Create a task that serves several handlers with context=contextvars.Context().",
     )
+    return logged(error)
 
 
 class HandlerGuard(Guard):
@@ -72,6 +75,12 @@ class HandlerGuard(Guard):
         """See `Observer`."""
         self._refuse_leftover()
         return super().note(sql)
+
+    @property
+    def has_leftover_task(self) -> bool:
+        """Whether a task that the handler has started is still running. Ask it in the worker's task."""
+        others = asyncio.all_tasks() - {asyncio.current_task()} if self.link.adapter.is_async else ()
+        return any(each.get_context().get(_user) is self._loan for each in others)
 
     def _refuse_leftover(self) -> None:
         user = _user.get()

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from tallymq._base.call_sites import logged
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, with_request_id
 from tallymq._base.settings import Settings, check_seconds
@@ -145,7 +146,7 @@ class ClientDatabases(ABC):
                 continue
             # A block runs in the checker's database. If an inbox is elsewhere, its db cannot take the block's place.
             if all(inbox in (self.checker, self._saga_inbox) for inbox in self._consumer_inboxes()):
-                raise guard.state.refuse_with(_second_transaction)
+                raise logged(guard.state.refuse_with(_second_transaction))
 
     def _shorten_timeout(self, work: UnitOfWork, timeout_s: float | None) -> None:
         if timeout_s is not None:
@@ -198,7 +199,7 @@ class ClientDatabases(ABC):
         if work is None and (binding := self._transactions.binding_of(connection)):
             work = binding.pending_of(connection)
         if work is None:
-            raise _no_transaction(connection, "start()")
+            raise logged(_no_transaction(connection, "start()"))
 
         def count(change: int = -1) -> None:
             work.unawaited_starts += change

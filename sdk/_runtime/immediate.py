@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
+from tallymq._base.call_sites import CallSite, logged
 from tallymq._db.guard import current_guards
 from tallymq.exceptions import ConfigurationError
 
@@ -16,23 +18,30 @@ PUBLISH_HINT = (
 )
 CANCEL_HINT = "Call cancel() after the commit, or add immediate=True if it is meant to survive a rollback."
 
-Fail = Callable[[Exception], None]
-"""Records a failed publish in one transaction, which then cannot commit."""
 
-open_transactions: list[Callable[[], Iterable[Fail]]] = [
-    lambda: [guard.messages.add_failure for guard in current_guards()]
+class OpenTransaction(NamedTuple):
+    """A database transaction that the caller is in."""
+
+    fail: Callable[[Exception], None]
+    """Records a failed publish, after which the transaction cannot commit."""
+    began_at: CallSite | None = None
+    """Known for a session, which may have been left open far from the caller."""
+
+
+open_transactions: list[Callable[[], Iterable[OpenTransaction]]] = [
+    lambda: [OpenTransaction(guard.messages.add_failure) for guard in current_guards()]
 ]
-"""Functions that return a `Fail` for each transaction that the caller is in. The support of each ORM adds one."""
+"""Functions that return the transactions that the caller is in. The support of each ORM adds one."""
 
 
 def refuse_in_transaction(method: str, hint: str) -> None:
     """Raise ConfigurationError if the caller is inside a database transaction, and keep that from committing."""
-    if transactions := [fail for find in open_transactions for fail in find()]:
-        error = ConfigurationError(
-            f"{method} was called inside a database transaction, whose rollback would not undo it. Nothing was sent.",
-            hint=hint,
-        )
+    if transactions := [each for find in open_transactions for each in find()]:
+        text = f"{method} was called inside a database transaction, whose rollback would not undo it. Nothing was sent."
+        if sites := [str(each.began_at) for each in transactions if each.began_at]:
+            text += f" A session began its transaction at {' and '.join(sites)}, and was not committed or closed."
+        error = ConfigurationError(text, hint=hint)
         # The program could catch the error, and commit without its message.
-        for fail in transactions:
-            fail(error)
-        raise error
+        for each in transactions:
+            each.fail(error)
+        raise logged(error)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
+from tallymq._base.call_sites import logged
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
@@ -21,6 +22,7 @@ from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.sending import UnitOfWork
 from tallymq._transactions.home import Expected
+from tallymq.exceptions import ConfigurationError
 from tallymq.types import DeliveryPath
 
 
@@ -100,6 +102,8 @@ class OpenTransactions:
         try:
             yield
         except Exception as error:
+            if connection is not None and isinstance(error, ConfigurationError):
+                logged(error)
             if guard := guard_of(connection):
                 guard.messages.add_failure(error)
             elif binding := self.binding_of(connection):

@@ -7,10 +7,11 @@ the messages; rolling back a savepoint withdraws those that were published in it
 from __future__ import annotations
 
 import sys
+import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine, RootTransaction
@@ -31,12 +32,11 @@ from tallymq._runtime.open_transactions import OpenTransactions
 from tallymq._runtime.sending import UnitOfWork
 from tallymq._sqlalchemy.adapter import adapter_for, need_transactions
 from tallymq._sqlalchemy.asyncio_kinds import AsyncSession, async_scoped_session, async_sessionmaker
-from tallymq._sqlalchemy.dropped import after_last_commit, publishing_site, warn_of_dropped
+from tallymq._sqlalchemy.changes import Changes
+from tallymq._sqlalchemy.dropped import not_committed, publishing_site, warn_of_dropped
 from tallymq._sqlalchemy.events import (
     follow,
-    has_changes,
     note_all_errors,
-    note_changes,
     note_last_check,
     note_message,
     too_late,
@@ -54,11 +54,18 @@ FLUSHES_MAX = 100
 _AUTOCOMMIT = "tallymq autocommit"
 """A key of session.info: the error that explains why the open transaction cannot send messages."""
 _ENGINES = "tallymq engines"
-"""A key of session.info: the engines on which the open transaction has begun, each with its root transaction."""
+"""A key of session.info: the engines on which the open transaction has begun, each with its `_Begun`."""
 _HAS_COMMITTED = "tallymq has committed"
 """A key of session.info: an earlier transaction of the session has committed."""
 _UNCOMMITTED = "tallymq uncommitted"
 """A key of connection.info: a session has written markers on the connection, and has not committed them."""
+
+
+class _Begun(NamedTuple):
+    """A session's transaction on one engine."""
+
+    root: RootTransaction | None
+    changes: Changes
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +111,9 @@ class _Pending:
     """The functions that stop tracking savepoints. Tracking begins with the first message, so this is empty before."""
 
     def __post_init__(self) -> None:
-        self.savepoints = Savepoints.over(self.messages)
+        # The savepoints are kept in a global table, and must not keep a dropped session alive.
+        withdraw = partial(_withdraw, weakref.ref(self.root), self.messages)
+        self.savepoints = Savepoints(self.messages.__len__, withdraw)
 
     def note_discarded(self, _session: Session, instance: object) -> None:
         self.has_changes |= instance_state(instance).modified
@@ -122,6 +131,13 @@ class _Pending:
         """Let checks decide the stored messages whose outcome has not been reported."""
         for work in self.stored + self.within_savepoints:
             work.claim.is_released = True
+
+
+def _withdraw(root: weakref.ref[SessionTransaction], messages: list[Any], kept: int) -> None:
+    # A session that has joined a test's outer transaction rolls back a savepoint when it is closed. The program has not
+    # asked for that rollback, so the messages stay, and are reported as dropped.
+    if (transaction := root()) and transaction.session.get_transaction() is transaction:
+        del messages[kept:]
 
 
 class Binding:
@@ -175,8 +191,7 @@ class Binding:
         if pending.is_collected and _is_ending(pending.root) and not sqlalchemy_is_flushing(session):
             raise ConfigurationError("The session is committing already; publish before commit().")
         note_message([*_begun(session), session.bind])
-        if _HAS_COMMITTED in session.info:
-            pending.has_changes |= bool(session.new or session.dirty or session.deleted)
+        pending.has_changes |= bool(session.new or session.dirty or session.deleted)
         self._queue(session, pending, _Published(tracing.created(outgoing), timeout_s, publishing_site()))
 
     def add_failure(self, given: object, failure: FailedPublish) -> None:
@@ -193,11 +208,10 @@ class Binding:
             own = [connection for connection in _begun(session) if _is_for_markers(session, connection)]
             may_end = not self._transactions.policy.intercepts
             pending.stops.append(follow(pending.savepoints, session, *own, may_end=may_end))
-            if _HAS_COMMITTED in session.info:
-                # close() discards the unflushed changes before it ends the transaction.
-                for name in ("pending_to_transient", "persistent_to_detached"):
-                    event.listen(session, name, pending.note_discarded)
-                    pending.stops.append(partial(event.remove, session, name, pending.note_discarded))
+            # close() discards the unflushed changes before it ends the transaction.
+            for name in ("pending_to_transient", "persistent_to_detached"):
+                event.listen(session, name, pending.note_discarded)
+                pending.stops.append(partial(event.remove, session, name, pending.note_discarded))
             if len(session.dispatch.before_commit) > 1 and not _is_ending(pending.root):
                 # Storing the messages flushes the session, and the application's listeners must see the unflushed
                 # objects first. A listener on the session itself runs after theirs.
@@ -231,11 +245,11 @@ class Binding:
         return pending
 
     def _after_begin(self, session: Session, transaction: SessionTransaction, connection: Connection) -> None:
-        session.info.setdefault(_ENGINES, {})[connection.engine] = connection.get_transaction()
+        # The event fires again for each savepoint.
+        if connection.engine not in (begun := session.info.setdefault(_ENGINES, {})):
+            begun[connection.engine] = _Begun(connection.get_transaction(), Changes(connection))
         # The session's other engines may use autocommit, as read-only ones often do.
         if _is_for_markers(session, connection):
-            if _HAS_COMMITTED in session.info:
-                note_changes(connection)
             pending = self._pending(session)
             if pending is not None and pending.stops and transaction.parent is None:
                 pending.stops.append(follow(pending.savepoints, connection))
@@ -245,8 +259,6 @@ class Binding:
                 if pending is not None and pending.messages:
                     raise
                 session.info[_AUTOCOMMIT] = error
-        else:
-            note_changes(connection)
 
     def _before_commit(self, session: Session) -> None:
         if (pending := self._pending(session)) is None or not pending.has_own_listener:
@@ -309,9 +321,9 @@ class Binding:
 
         The databases commit separately, so a crash or a failure between the two commits would split them.
         """
-        begun: dict[Engine, RootTransaction | None] = session.info.get(_ENGINES, {})
+        begun: dict[Engine, _Begun] = session.info.get(_ENGINES, {})
         own = session.get_bind().engine
-        others = sorted(repr(each) for each in begun if each is not own and has_changes(begun[each]))
+        others = sorted(repr(each) for each in begun if each is not own and begun[each].changes.exist)
         if others:
             raise ConfigurationError(
                 f"The session's messages commit with {own!r}, but it has changed {others[0]}, which commits by "
@@ -347,7 +359,7 @@ class Binding:
 
     def _after_transaction_end(self, session: Session, transaction: SessionTransaction) -> None:
         pending = self._pending(session)
-        is_forgotten = pending is not None and transaction is pending.root and _has_forgotten_commit(session, pending)
+        forgotten = _forgotten_publish(session, pending) if pending and transaction is pending.root else None
         if transaction.parent is None:
             session.info.pop(_AUTOCOMMIT, None)
             session.info.pop(_ENGINES, None)
@@ -360,10 +372,9 @@ class Binding:
         del session.info[self._key]
         for stop in pending.stops:
             stop()
-        if is_forgotten:
-            pending.is_outcome_known = True
-            del session.info[_HAS_COMMITTED]
-            raise after_last_commit()
+        if forgotten is not None:
+            pending.report_dropped()
+            raise not_committed(forgotten)
         # An exception explains the loss, unless the messages may be about rows that have committed.
         pending.is_outcome_known |= sys.exception() is not None and _HAS_COMMITTED not in session.info
         pending.report_dropped()
@@ -382,22 +393,21 @@ def _roll_back_markers(driver: Any, entry: ConnectionPoolEntry | None, state: Po
         driver.rollback()
 
 
-def _has_forgotten_commit(session: Session, pending: _Pending) -> bool:
-    """Return whether a session ends without an error, and drops messages that followed its last commit."""
-    # A session that has never committed may be right to drop its messages: a view can publish and then abort(404).
-    # Flask's teardown and an async session's close() see no exception then, and an error would turn the 404 into a 500.
-    if pending.is_outcome_known or _HAS_COMMITTED not in session.info or sys.exception() is not None:
-        return False
-    begun = session.info.get(_ENGINES, {}).values()
-    if pending.has_changes or any(map(has_changes, begun)):
+def _forgotten_publish(session: Session, pending: _Pending) -> CallSite | None:
+    """Return the line of a publish if its session ends without a commit, a rollback or an error."""
+    # A view that publishes and then aborts looks the same to Flask's teardown and to an async session's close(), which
+    # see no exception. Its 404 becomes a 500, which is the lesser harm.
+    if pending.is_outcome_known or sys.exception() is not None:
+        return None
+    if pending.has_changes or any(each.changes.exist for each in session.info.get(_ENGINES, {}).values()):
         # The messages end together with their changes, as they should after an error. A framework may have handled that
         # error before it closes the session, and an async session closes in a new task, which sees no exception.
-        return False
-    return any(isinstance(each, _Published) and each.site for each in pending.messages)
+        return None
+    return next((each.site for each in pending.messages if isinstance(each, _Published) and each.site), None)
 
 
 def _begun(session: Session) -> list[Connection]:
-    return [root.connection for root in session.info.get(_ENGINES, {}).values() if root is not None]
+    return [each.root.connection for each in session.info.get(_ENGINES, {}).values() if each.root is not None]
 
 
 def _is_for_markers(session: Session, connection: Connection) -> bool:

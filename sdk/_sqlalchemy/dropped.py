@@ -30,11 +30,11 @@ def warn_of_dropped(sites: Iterable[CallSite | None]) -> None:
         site.log_once(logging.WARNING, _DROPPED)
 
 
-def after_last_commit() -> ConfigurationError:
-    """Return the error for messages that may be about rows which their session has committed already."""
+def not_committed(site: CallSite) -> ConfigurationError:
+    """Return the error for a message that no commit has followed."""
     return ConfigurationError(
-        "A message was published after the session's last commit, and was not sent. What the session has committed "
-        "stays.",
-        hint="Put `with tally.transaction(session):` around the code that commits and the publish, or publish before "
-        "commit(). To discard a message on purpose, call rollback().",
+        f"The message of {site} was not sent, because its session ended without committing it. What the session has "
+        "committed earlier stays.",
+        hint="Call commit() after the publish, even if the session only reads. If an earlier call commits by itself, "
+        "put `with tally.transaction(session):` around both. To discard a message on purpose, call rollback().",
     )

@@ -116,6 +116,8 @@ class Broker:
         routing_key: str,
         timeout_s: float | None,
         connect_timeout_s: float | None,
+        *,
+        is_immediate: bool,
     ) -> None:
         """Store a message in the queues that it is routed to, or broadcast it. Raises TallyError, OperationalError."""
         properties, task = payload["properties"], origin.task_of(payload["headers"])
@@ -140,7 +142,7 @@ class Broker:
         if not timeout_s and task is not None and is_from_program and not origin.is_retried():
             timeout_s = connect_timeout_s
         timeout_s = min(timeout_s, TIMEOUT_S_MAX) if timeout_s else None
-        database = self.options.transactional if is_from_program else None
+        database = self.options.transactional if is_from_program and not is_immediate else None
         self._send(payload, route, options, timeout_s, database if database and database.in_transaction() else None)
 
     def _send(

@@ -215,13 +215,19 @@ class Channel(StdChannel):  # type: ignore[misc]
         confirm_timeout: float | None = None,
         **options: object,
     ) -> None:
-        """Publish a message, within the shorter of the timeouts."""
-        for name in ("mandatory", "immediate"):
-            if options.get(name):
-                no_effect(f"{name}=True", "no message is returned, but a task without a queue raises an error")
+        """Publish a message, within the shorter of the timeouts. With `immediate` it joins no transaction."""
+        if options.get("mandatory"):
+            no_effect("mandatory=True", "no message is returned, but a task without a queue raises an error")
         timeout_s = min(filter(None, (timeout, confirm_timeout)), default=None)
         with _translated():
-            self._broker.publish(message, exchange or "", routing_key or "", timeout_s, self._connect_timeout_s)
+            self._broker.publish(
+                message,
+                exchange or "",
+                routing_key or "",
+                timeout_s,
+                self._connect_timeout_s,
+                is_immediate=bool(options.get("immediate")),
+            )
 
     # Consuming.
 

@@ -18,6 +18,7 @@ from tallymq.client import Tally
 from tallymq.django import atomic, publish, tally
 from tallymq.django.client import alias
 from tallymq.django.commit_hooks import is_in_commit_hook
+from tallymq.django.other_threads import handler_beside
 from tallymq.django.transactions import publishing
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions
@@ -41,6 +42,8 @@ class Django:
 
     def in_transaction(self) -> bool:
         """Return whether any alias has a transaction. It does not connect, which an async view may not do."""
+        if handler_beside(connections[alias()]):
+            return True
         aliases = [
             each.alias
             for each in connections.all(initialized_only=True)

@@ -7,7 +7,8 @@ implement this package:
   system checks, the worker command and the tables.
 - `transactions` sends messages with a commit. It learns of savepoints from `savepoints`, of a hidden rollback from
   `undone`, and of on_commit callbacks from `commit_hooks`.
-- `adapter` and `sources` give Django's connections to handlers and checks.
+- `adapter` and `sources` give Django's connections to handlers and checks. `other_threads` keeps a handler's work on
+  the handler's connection.
 
 Example:
     with atomic():  # in place of django.db.transaction.atomic

@@ -19,12 +19,14 @@ class TallyConfig(AppConfig):
     verbose_name = "TallyMQ"
 
     def ready(self) -> None:
-        """Register the system checks, and watch connections for implicit rollbacks."""
+        """Register the system checks, and watch connections for implicit rollbacks and for writes beside a handler."""
+        from tallymq.django.other_threads import watch_writes
         from tallymq.django.undone import watch
 
         checks.register(check_settings)
         checks.register(check_database, "tallymq", deploy=True)
         connection_created.connect(watch)
+        connection_created.connect(watch_writes)
 
 
 def check_settings(**_options: Any) -> list[checks.CheckMessage]:  # noqa: ANN401 - Django's own

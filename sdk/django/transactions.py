@@ -25,6 +25,7 @@ from django.db import DatabaseError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from tallymq._base import tracing
+from tallymq._base.call_sites import logged
 from tallymq._base.records import Outgoing
 from tallymq._db import status, txn_table
 from tallymq._db.adapter import adapter_of, drive
@@ -36,6 +37,8 @@ from tallymq._produce.claims import Claim
 from tallymq._runtime import immediate, sending
 from tallymq._runtime.sending import UnitOfWork
 from tallymq.django.client import alias, is_guarded, tally
+from tallymq.django.commit_hooks import blocks_of_program, connections_in_blocks
+from tallymq.django.other_threads import require_handlers_connection
 from tallymq.django.savepoints import Watcher, Withdrawable, callbacks_of
 from tallymq.django.undone import Stored, is_undone
 from tallymq.exceptions import ConfigurationError
@@ -187,9 +190,9 @@ def is_inside(connection: BaseDatabaseWrapper) -> bool:
     return bool(_blocks(connection))
 
 
-def _open_transactions() -> list[immediate.Fail]:
-    known = connections.all(initialized_only=True) if settings.configured else []
-    return [partial(_add_failure, connection) for connection in known if blocks_of_program(connection)]
+def _open_transactions() -> list[immediate.OpenTransaction]:
+    in_blocks = connections_in_blocks() if settings.configured else []
+    return [immediate.OpenTransaction(partial(_add_failure, connection)) for connection in in_blocks]
 
 
 immediate.open_transactions.append(_open_transactions)
@@ -318,7 +321,8 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         **options: See `MessageOptions`.
 
     Raises:
-        ConfigurationError: A transaction is open only on another alias, or autocommit is off.
+        ConfigurationError: A transaction is open only on another alias, autocommit is off, or a handler calls this
+            function in another thread or in a coroutine.
         TallyError: The message is invalid or could not be stored. After any error, the open transaction cannot commit,
             unless the error leaves a nested block around the call.
 
@@ -327,9 +331,10 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
     """
     client = tally()
     connection = connections[alias()]
+    require_handlers_connection(connection)
     if not connection.in_atomic_block:
         if not connection.get_autocommit():
-            raise ConfigurationError("publish() cannot tell when a transaction that is managed by hand ends.")
+            raise logged(ConfigurationError("publish() cannot tell when a transaction that is managed by hand ends."))
         require_no_other_block(connection)
         client.publish(topic, body, immediate=True, timeout_s=timeout_s, **options)
         return
@@ -345,6 +350,8 @@ def publishing(connection: BaseDatabaseWrapper) -> Iterator[None]:
     try:
         yield
     except Exception as error:
+        if isinstance(error, ConfigurationError):
+            logged(error)
         _add_failure(connection, error)
         raise
 
@@ -376,14 +383,17 @@ def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float 
 
 def require_no_other_block(connection: BaseDatabaseWrapper) -> None:
     """Raise ConfigurationError if a block is open on another alias: the message would not wait for its commit."""
-    for other in connections.all(initialized_only=True):
-        if blocks_of_program(other):
-            raise ConfigurationError(
-                f"A transaction is open on the database {other.alias!r}, but messages go out with those of "
-                f"{connection.alias!r}: this message would be visible at once, even after a rollback.",
-                hint='Set settings.TALLYMQ["DATABASE"] to the database that the message is about, or call '
-                "tally().publish(..., immediate=True).",
-            )
+    if others := connections_in_blocks():
+        error = ConfigurationError(
+            f"A transaction is open on the database {others[0].alias!r}, but messages go out with those of "
+            f"{connection.alias!r}: this message would be visible at once, even after a rollback.",
+            hint='Set settings.TALLYMQ["DATABASE"] to the database that the message is about. To send at once, call '
+            "tally().publish(..., immediate=True), or a Celery task's apply_async(..., immediate=True).",
+        )
+        # The program could catch the error, and commit without its message.
+        for other in others:
+            _add_failure(other, error)
+        raise logged(error)
 
 
 def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float) -> None:
@@ -400,8 +410,3 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
     except BaseException:
         work.claim.is_released = True
         raise
-
-
-def blocks_of_program(connection: BaseDatabaseWrapper) -> list[Any]:
-    """Return the open blocks, except those in which TestCase wraps a test."""
-    return [each for each in connection.atomic_blocks if not getattr(each, "_from_testcase", False)]

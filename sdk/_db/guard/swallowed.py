@@ -8,14 +8,22 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from tallymq._base.call_sites import call_site
 from tallymq.exceptions import ConfigurationError
+
+_SAVEPOINT_HINT = (
+    "Let the error leave the transaction. To go on instead, put the change and its message into a savepoint, and catch "
+    "the error outside it."
+)
 
 
 class FailedPublish:
-    """Records a failed publish. It keeps only the error's class, since the error's text may quote the body."""
+    """Records a failed publish. It does not keep the error's text, which may quote the body."""
 
     def __init__(self, error: BaseException) -> None:
         self.error = type(error).__name__
+        self.site = call_site()
+        self.cure = error.hint if isinstance(error, ConfigurationError) else ""
 
 
 def require_no_failure(messages: Iterable[object]) -> None:
@@ -24,7 +32,6 @@ def require_no_failure(messages: Iterable[object]) -> None:
         if isinstance(each, FailedPublish):
             raise ConfigurationError(
                 f"A publish or a saga's start has failed with {each.error}, and the program went on. The transaction "
-                "would lack that message, so it does not commit.",
-                hint="Let the error leave the transaction. To go on instead, put the change and its message into a "
-                "savepoint, and catch the error outside it.",
+                f"would lack the message of {each.site}, so it does not commit.",
+                hint=each.cure or _SAVEPOINT_HINT,
             )

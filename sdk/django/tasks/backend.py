@@ -14,7 +14,6 @@ from django.utils import timezone
 
 from tallymq._base.records import check_name
 from tallymq.django.client import alias, tally
-from tallymq.django.commit_hooks import is_in_commit_hook
 from tallymq.django.tasks.framework import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, signals
 from tallymq.django.tasks.models import ID_PATTERN, TaskRecord, records, task_at, to_json
 from tallymq.django.tasks.options import Options
@@ -84,7 +83,7 @@ class TallyBackend(BaseTaskBackend):
             enqueued_at=timezone.now(),
         )
         topic = self.topic(task.queue_name)
-        if not (connection := connections[alias()]).in_atomic_block and not is_in_commit_hook():
+        if not (connection := connections[alias()]).in_atomic_block:
             require_no_other_block(connection)
         create_on_first_use(tally(), topic)
         with atomic():

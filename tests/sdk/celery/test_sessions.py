@@ -43,6 +43,16 @@ def test_a_task_is_sent_if_and_only_if_its_session_commits(shop):
     assert shop.sent() == ["committed"]
 
 
+def test_an_immediate_task_survives_the_rollback(shop):
+    @shop.app.task(name="alert", shared=False)
+    def alert(): ...
+
+    with suppress(KeyError), shop.sessions.begin():
+        alert.apply_async(immediate=True)
+        raise KeyError
+    assert shop.sent() == ["alert"]
+
+
 def test_a_task_after_the_commit_is_sent_at_once(shop):
     with shop.sessions() as session:
         event.listen(session, "after_commit", lambda _session: shop.app.send_task("from a listener"))

@@ -10,7 +10,8 @@ from celery import Celery
 from django.conf import settings
 from django.core import checks
 from django.core.management import CommandError, call_command
-from django.db import connections, transaction
+from django.db import connections, migrations, transaction
+from django.db.migrations.state import ProjectState
 from django.test.utils import modify_settings, override_settings
 from django.utils import timezone
 
@@ -305,7 +306,7 @@ def test_a_task_that_cannot_be_enqueued_leaves_nothing(shop: Shop) -> None:
             shop.jobs.renamed.enqueue()
         with pytest.raises(TallyError, match="366"):
             echo.using(run_after=timezone.now() + timedelta(days=400)).enqueue()
-    with transaction.atomic(using="other"), pytest.raises(ConfigurationError, match="open on the database 'other'"):
+    with pytest.raises(ConfigurationError, match="open on the database 'other'"), transaction.atomic(using="other"):
         echo.enqueue()
     assert (shop.records.count(), shop.place.transactions()) == (0, [])
 
@@ -373,9 +374,29 @@ def test_a_commit_hook_sends_its_task_while_another_database_has_a_block_open(sh
         with transaction.atomic():
             transaction.on_commit(shop.jobs.echo.enqueue)
             transaction.on_commit(lambda: app.send_task("receipt"))
-        with pytest.raises(ConfigurationError, match="open on the database 'other'"):
+        with pytest.raises(ConfigurationError, match="open on the database 'other'"), transaction.atomic(using="other"):
             app.send_task("receipt")
         assert (shop.records.count(), app.control.purge()) == (1, 1)
+
+
+@pytest.mark.parametrize("using", ["default", "other"])
+def test_an_immediate_celery_task_survives_the_rollback_of_any_alias(shop: Shop, using: str) -> None:
+    with Celery(broker=f"tally+{shop.place.url}", set_as_current=False, fixups=[]) as app:
+        with transaction.atomic(using=using):
+            app.send_task("alert", immediate=True)
+            transaction.set_rollback(True, using=using)
+        assert app.control.purge() == 1
+
+
+def test_a_celery_task_of_a_data_migration_waits_for_its_commit(shop: Shop) -> None:
+    with Celery(broker=f"tally+{shop.place.url}", set_as_current=False, fixups=[]) as app:
+        migration = migrations.Migration("0002_reindex", "shop")
+        migration.operations = [migrations.RunPython(lambda _apps, _editor: app.send_task("reindex"))]
+        with connections[shop.alias].schema_editor() as editor:
+            migration.apply(ProjectState(), editor)
+            assert app.control.purge() == 0
+        shop.tally.flush()
+        assert app.control.purge() == 1
 
 
 @ALL_DATABASES
@@ -411,7 +432,7 @@ def test_without_listed_queues_a_worker_finds_those_that_have_tasks(shop: Shop) 
 def test_a_commit_hook_cannot_send_from_its_own_block_on_another_database(shop: Shop) -> None:
     def hook():
         shop.jobs.echo.enqueue()
-        with transaction.atomic(using="other"), pytest.raises(ConfigurationError, match="open on the database"):
+        with pytest.raises(ConfigurationError, match="open on the database"), transaction.atomic(using="other"):
             shop.jobs.echo.enqueue()
 
     view = transaction.atomic(lambda: transaction.on_commit(hook))

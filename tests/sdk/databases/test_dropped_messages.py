@@ -23,8 +23,9 @@ WARNING = "published a message that was not sent"
     [
         ("commit publish fail", 1),
         ("commit publish forget", 1),
-        ("publish close publish close", 1),
-        ("publish savepoint undo close", 1),
+        ("publish refused publish refused", 1),
+        ("publish savepoint undo refused", 1),
+        ("publish rollback close", 0),
         ("savepoint publish undo close", 0),
         ("commit publish rollback close", 0),
         ("commit publish commit close", 0),
@@ -48,6 +49,9 @@ def test_only_a_message_that_is_dropped_unasked_is_reported(memory_broker, path,
                 case "fail":
                     with suppress(KeyError), session:
                         raise KeyError
+                case "refused":
+                    with pytest.raises(ConfigurationError, match=f"{__file__}:.* was not sent"):
+                        session.close()
                 case "forget":
                     session = None
                     gc.collect()
@@ -57,16 +61,19 @@ def test_only_a_message_that_is_dropped_unasked_is_reported(memory_broker, path,
     assert sum(WARNING in each and __file__ in each for each in caplog.messages) == warnings
 
 
-@pytest.mark.parametrize("ending", ["close", "reset"])
-def test_a_message_after_the_last_commit_raises_and_the_session_stays_usable(memory_broker, path, ending):
+@pytest.mark.parametrize(("ending", "has_committed"), [("close", False), ("close", True), ("reset", True)])
+def test_a_message_that_no_commit_follows_raises_and_the_session_stays_usable(
+    memory_broker, path, ending, has_committed
+):
     engine = create_engine(f"sqlite:///{path}")
     sessions = sessionmaker(engine)
     with Tally(memory_broker.url, service="bank", database=sessions) as tally, sessions() as session:
         tally.bind(sessions)
-        session.commit()
+        if has_committed:
+            session.commit()
         tally.publish(session, "users", "dropped")
         session.execute(text("SELECT 1"))
-        with pytest.raises(ConfigurationError, match=r"(?s)after the session's last commit.*tally\.transaction"):
+        with pytest.raises(ConfigurationError, match=r"(?s)ended without committing it.*tally\.transaction"):
             getattr(session, ending)()
         assert engine.pool.checkedout() == 0
         tally.publish(session, "users", "sent")
@@ -77,7 +84,8 @@ def test_a_message_after_the_last_commit_raises_and_the_session_stays_usable(mem
 
 
 @pytest.mark.parametrize("steps", ["update publish", "publish update", "add publish", "publish add"])
-def test_a_teardown_may_discard_changes_together_with_their_message(memory_broker, path, steps):
+@pytest.mark.parametrize("has_committed", [False, True])
+def test_a_teardown_may_discard_changes_together_with_their_message(memory_broker, path, steps, has_committed):
     """As in Flask, which has handled the error of `abort(409)` before it removes the session."""
     engine = create_engine(f"sqlite:///{path}")
     scoped = scoped_session(sessionmaker(engine))
@@ -88,7 +96,8 @@ def test_a_teardown_may_discard_changes_together_with_their_message(memory_broke
     }
     with Tally(memory_broker.url, service="bank", database=engine) as tally:
         tally.bind(scoped)
-        scoped.commit()
+        if has_committed:
+            scoped.commit()
         for step in steps.split():
             actions[step]()
         scoped.remove()
@@ -96,7 +105,7 @@ def test_a_teardown_may_discard_changes_together_with_their_message(memory_broke
     engine.dispose()
 
 
-def test_a_view_that_only_reads_is_told_to_commit_and_may_abort_instead(memory_broker, path, caplog):
+def test_a_view_that_only_reads_is_told_to_commit_or_to_roll_back(memory_broker, path, caplog):
     engine = create_engine(f"sqlite:///{path}")
     scoped = scoped_session(sessionmaker(engine))
     app = Flask(__name__)
@@ -110,6 +119,8 @@ def test_a_view_that_only_reads_is_told_to_commit_and_may_abort_instead(memory_b
             tally.publish("users", how)
         tally.publish(scoped, "users", how)
         if how == "missing":
+            scoped.rollback()
+        if how in {"missing", "aborted"}:
             abort(404)
         scoped.commit()
         return ""
@@ -119,6 +130,8 @@ def test_a_view_that_only_reads_is_told_to_commit_and_may_abort_instead(memory_b
         with pytest.raises(ConfigurationError, match=r"publish\(db, topic, body\) and commit"):
             app.test_client().get("/plain")
         assert app.test_client().get("/missing").status_code == 404
+        with pytest.raises(ConfigurationError, match=r"call rollback\(\)"):
+            app.test_client().get("/aborted")
         assert app.test_client().get("/advised").status_code == 200
         memory_broker.wait_until_idle()
     engine.dispose()
@@ -147,9 +160,8 @@ async def async_client(memory_broker, path):
 
 async def test_an_async_session_raises_too(async_client):
     tally, sessions = async_client
-    with pytest.raises(ConfigurationError, match="after the session's last commit"):  # noqa: PT012
+    with pytest.raises(ConfigurationError, match="ended without committing it"):
         async with sessions() as session:
-            await session.commit()
             await tally.publish(session, "users", 1)
 
 

@@ -66,7 +66,8 @@ def test_a_rollback_never_calls_the_service(
         session.rollback()
         # The session is closed without a commit and reused. Its earlier messages must not be sent with later ones.
         tally.publish(session, topic, "dropped too")
-        session.close()
+        with pytest.raises(ConfigurationError, match="ended without committing it"):
+            session.close()
         tally.publish(session, topic, "kept")
         session.commit()
     assert balance(path) == 1_000

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from sqlalchemy.ext.asyncio import async_scoped_session
 
-from tallymq import Retry
+from tallymq import Postpone, Retry
 from tests.support.sdk.adapter_clients import Running, books, client, consume, end, only
 from tests.support.sdk.adapters import ADD, done
 from tests.support.waiting import WAIT_S
@@ -36,7 +36,8 @@ async def test_a_write_after_a_failed_attempt_raises(kit, memory_broker):
 
 
 @only("aiosqlite", "psycopg", "psycopg2", "asyncpg", "pymysql", "sqlalchemy-session-pysqlite")
-async def test_a_write_between_two_messages_raises(kit, memory_broker):
+@pytest.mark.usefixtures("unlogged_call_sites")
+async def test_a_write_between_two_messages_raises(kit, memory_broker, caplog):
     kept = []
 
     async def handle(_message, db):
@@ -49,6 +50,7 @@ async def test_a_write_between_two_messages_raises(kit, memory_broker):
         await done(tally.publish("in", 1))
         await books(kit, memory_broker)
         assert "handler that has ended" in str(await error_of_write(kit, kept[0]))
+        assert "handler that has ended" in caplog.text
         await done(tally.publish("in", 2))
         assert await books(kit, memory_broker) == (2, 0)
 
@@ -118,3 +120,48 @@ async def test_a_failed_gather_commits_nothing_while_its_transaction_is_rolled_b
     await asyncio.wait(tasks, timeout=WAIT_S)
     assert tasks[0].exception() is not None
     assert kit.bank.balance() == 1_000
+
+
+async def postpone_once(kit, place, before=lambda _db: None):
+    """Postpone one message, and apply another. Return the first call's `db`, and the second call's."""
+    used = []
+
+    async def handle(_message, db):
+        used.append(db)
+        await done(kit.run(db, ADD + "1"))
+        if len(used) == 1:
+            before(db)
+            raise Postpone(3_600)
+
+    tally = client(kit, place)
+    tally.consumer("in", group="bank", concurrency=1)(kit.as_handler(handle))
+    async with Running(tally, kit):
+        for number in range(2):
+            await done(tally.publish("in", number))
+            await place.until_idle(WAIT_S)
+    assert kit.bank.balance() == 1_001
+    return used
+
+
+@only("sqlite3", "aiosqlite", "psycopg")
+async def test_a_postponing_handler_keeps_its_own_connection(kit, memory_broker):
+    first, second = await postpone_once(kit, memory_broker)
+    assert first is second
+
+
+@only("psycopg-async-pool")
+async def test_a_postponing_handler_leaves_its_connection_in_the_pool(kit, memory_broker):
+    first, _second = await postpone_once(kit, memory_broker)
+    assert not first.closed
+
+
+@only("psycopg-async-pool")
+async def test_a_postponing_handler_that_leaves_a_task_behind_loses_its_connection(kit, memory_broker):
+    tasks = []
+    has_ended = asyncio.Event()
+    first, _second = await postpone_once(
+        kit, memory_broker, lambda _db: tasks.append(asyncio.create_task(has_ended.wait()))
+    )
+    has_ended.set()
+    await tasks[0]
+    assert first.closed

@@ -4,7 +4,7 @@ import sqlite3
 from contextlib import closing, suppress
 
 import pytest
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine, event, text
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from tallymq import ConfigurationError, Retry, Tally
@@ -104,6 +104,29 @@ def test_work_that_is_separate_on_purpose_commits(kit, memory_broker, path):
     assert failure(memory_broker) == ""
     assert kit.bank.balance() == 1_003
     assert balance(path) == 1_001
+
+
+@on_postgresql
+def test_a_second_session_may_be_read_only_and_may_audit_a_rollback(kit, memory_broker):
+    def audit(_db):
+        with kit.sessions.begin() as second:
+            second.execute(text(ADD + "10"))
+        tally.publish("out", 1)
+
+    def handle(_message, db):
+        with kit.sessions.begin() as second:
+            second.execute(text("SET TRANSACTION READ ONLY"))
+            second.execute(text("SELECT balance FROM account"))
+        event.listen(db, "after_rollback", audit)
+        db.execute(CREDIT)
+        raise TimeoutError
+
+    with Tally(memory_broker.url, service="bank", database=kit.sessions) as tally:
+        tally.bind(kit.sessions)
+        handle_once(memory_broker, tally, handle)
+    assert "TimeoutError" in failure(memory_broker)
+    assert kit.bank.balance() == 1_010
+    assert len(memory_broker.messages("out")) == 1
 
 
 @pytest.mark.parametrize("is_same_database", [True, False])
