@@ -2,10 +2,12 @@ package tallymq.spring;
 
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.PersistenceException;
 import jakarta.transaction.Synchronization;
 import java.util.Objects;
 import java.util.Optional;
 import org.hibernate.Session;
+import org.hibernate.engine.spi.SessionFactoryImplementor;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.TransactionManager;
@@ -21,6 +23,19 @@ final class Jpa {
 
     static EntityManagerFactory factoryOf(TransactionManager manager) {
         return Objects.requireNonNull(((JpaTransactionManager) manager).getEntityManagerFactory());
+    }
+
+    /** Asks Hibernate itself, because since version 7 it also finds a resolver bean that no property names. */
+    static boolean resolvesTenants(TransactionManager manager) {
+        if (!HAS_HIBERNATE) {
+            return false;
+        }
+        try {
+            var factory = factoryOf(manager).unwrap(SessionFactoryImplementor.class);
+            return factory.getCurrentTenantIdentifierResolver() != null;
+        } catch (PersistenceException anotherProvider) {
+            return false;
+        }
     }
 
     /** Returns the entity manager of this thread's transaction. */

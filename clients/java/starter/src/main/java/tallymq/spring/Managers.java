@@ -80,8 +80,7 @@ final class Managers {
 
     /** Returns whether Hibernate asks the application for the tenant when a transaction begins. */
     static boolean resolvesTenants(TransactionManager manager) {
-        return isJpa(manager)
-                && Jpa.factoryOf(manager).getProperties().containsKey("hibernate.tenant_identifier_resolver");
+        return isJpa(manager) && Jpa.resolvesTenants(manager);
     }
 
     /** Returns whether the manager has an execution listener besides the library's, which may run after that one. */

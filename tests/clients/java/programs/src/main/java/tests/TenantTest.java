@@ -4,26 +4,34 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.PersistenceContext;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Function;
 import java.util.stream.IntStream;
 import javax.sql.DataSource;
+import org.hibernate.Session;
 import org.hibernate.context.spi.CurrentTenantIdentifierResolver;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.aop.target.SingletonTargetSource;
+import org.springframework.beans.BeanUtils;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.util.ClassUtils;
 import programs.Services;
 import tallymq.Delivery;
 import tallymq.ListenerInterceptor;
@@ -270,18 +278,10 @@ class TenantTest {
         return routing;
     }
 
-    static class Resolving implements BeanPostProcessor, CurrentTenantIdentifierResolver<String> {
-        @Override
-        public Object postProcessBeforeInitialization(Object bean, String name) {
-            if (bean instanceof LocalContainerEntityManagerFactoryBean factory) {
-                factory.getJpaPropertyMap().put("hibernate.tenant_identifier_resolver", this);
-            }
-            return bean;
-        }
-
+    static class Resolver implements CurrentTenantIdentifierResolver<String> {
         @Override
         public String resolveCurrentTenantIdentifier() {
-            return "main";
+            return Objects.requireNonNullElse(TENANT.get(), "main");
         }
 
         @Override
@@ -292,8 +292,72 @@ class TenantTest {
 
     @Test
     void hibernatesTenantsWithoutAnInterceptorStopTheStart() {
-        assertThatThrownBy(() -> new App(Services.pool(App.URL, 2), true).start(Resolving.class, App.Collector.class))
-                .hasStackTraceContaining(TOO_LATE);
+        App app = withHibernate("hibernate.tenant_identifier_resolver", _ -> new Resolver());
+        assertThatThrownBy(() -> app.start(App.Collector.class)).hasStackTraceContaining(TOO_LATE);
+    }
+
+    @Test
+    void aResolverThatIsOnlyABeanStopsTheStartToo() throws Exception {
+        App app = withBeanContainer();
+        assertThatThrownBy(() -> app.start(Resolver.class, App.Collector.class)).hasStackTraceContaining(TOO_LATE);
+    }
+
+    @Test
+    void hibernateWithoutAResolverNeedsNoInterceptor() throws Exception {
+        try (App app = withBeanContainer().start(App.Collector.class)) {
+            assertThat(app.drain()).isEmpty();
+        }
+    }
+
+    static class Reporting extends ListenerTest.Recording {
+        @PersistenceContext
+        EntityManager entities;
+
+        @TallyListener(topic = "${topic}")
+        void receive(Delivery delivery) {
+            calls.seen.add(entities.unwrap(Session.class).getTenantIdentifier());
+        }
+    }
+
+    @Test
+    void anInterceptorChoosesTheTenantOfAResolverBean() throws Exception {
+        App app = withBeanContainer();
+        app.context.registerBean(ListenerInterceptor.class, () -> (delivery, invocation) -> {
+            TENANT.set(delivery.tag());
+            try {
+                invocation.proceed();
+            } finally {
+                TENANT.remove();
+            }
+        });
+        try (App started = app.start(Resolver.class, ListenerTest.Calls.class, Reporting.class)) {
+            app.send(app.message("A").withTag("globex"));
+            assertThat(App.take(app.context.getBean(ListenerTest.Calls.class).seen)).isEqualTo("globex");
+        }
+    }
+
+    /** Lets Hibernate find Spring's beans, as Boot 4 does. */
+    private static App withBeanContainer() throws Exception {
+        String name = "org.springframework.orm.jpa.hibernate.SpringBeanContainer";
+        assumeTrue(ClassUtils.isPresent(name, null), "Hibernate 6 does not look for a resolver among the beans");
+        var constructor = Class.forName(name).getConstructor(ConfigurableListableBeanFactory.class);
+        return withHibernate(
+                "hibernate.resource.beans.container",
+                app -> BeanUtils.instantiateClass(constructor, app.context.getBeanFactory()));
+    }
+
+    private static App withHibernate(String property, Function<App, Object> value) {
+        var app = new App(Services.pool(App.URL, 2), true);
+        app.context.getBeanFactory().addBeanPostProcessor(new BeanPostProcessor() {
+            @Override
+            public Object postProcessBeforeInitialization(Object bean, String name) {
+                if (bean instanceof LocalContainerEntityManagerFactoryBean factory) {
+                    factory.getJpaPropertyMap().put(property, value.apply(app));
+                }
+                return bean;
+            }
+        });
+        return app;
     }
 
     @Test
