@@ -47,10 +47,10 @@ class RenameTest {
         }
     }
 
-    /** Counts the searches of the inbox and their pages, and lets a test change what the database does with them. */
+    /** Counts the inbox's searches and the groups sampled, and lets a test change what the database does with them. */
     static class WatchedPool extends HikariDataSource {
         final AtomicInteger searches = new AtomicInteger();
-        final AtomicInteger pages = new AtomicInteger();
+        final AtomicInteger samples = new AtomicInteger();
         volatile String replacement;
         volatile CompletableFuture<Void> gate = CompletableFuture.completedFuture(null);
 
@@ -71,8 +71,8 @@ class RenameTest {
                     gate.join();
                     words[0] = replacement == null ? words[0] : replacement;
                 }
-                if (method.getName().equals("prepareStatement") && words[0].toString().endsWith("AS searched")) {
-                    pages.incrementAndGet();
+                if (method.getName().equals("prepareStatement") && words[0].toString().startsWith("SELECT topic FROM")) {
+                    samples.incrementAndGet();
                 }
                 try {
                     return method.invoke(connection, words);
@@ -191,23 +191,35 @@ class RenameTest {
     }
 
     @Test
-    void theBrokerNamesAnOldGroupWhoseRowsOfTheTopicAreRare() {
+    void theBrokerNamesALargeOldGroupThatHasSkippedTheOldestMessages() {
+        old.db.update("DELETE FROM tallymq_inbox WHERE topic = ?", old.name);
         addRowsOfAnotherTopic("collector");
-        assertThatThrownBy(() -> renamed(new WatchedPool(null)).start(Billing.class))
-                .hasStackTraceContaining("as group \"collector\"");
+        assertRefusedFor("collector");
     }
 
     @Test
-    void aLargeGroupThatTheBrokerHasForgottenIsSearchedToItsEnd() {
+    void theOldestMessagesNameALargeGroupThatTheBrokerHasForgotten() {
         String forgotten = old.name + "-gone";
         old.db.update("UPDATE tallymq_inbox SET consumer_group = ? WHERE topic = ?", forgotten, old.name);
         addRowsOfAnotherTopic(forgotten);
-        assertThatThrownBy(() -> renamed(new WatchedPool(null)).start(Billing.class))
-                .hasStackTraceContaining("as group \"" + forgotten);
+        assertRefusedFor(forgotten);
     }
 
     @Test
-    void aLargeInboxOfTheServiceAndOfANeighbourCostsOnePage() throws Exception {
+    void aHorizonNamesALargeGroupThatHasPrunedTheTopic() {
+        String forgotten = old.name + "-gone";
+        old.db.update("DELETE FROM tallymq_inbox WHERE topic = ?", old.name);
+        addRowsOfAnotherTopic(forgotten);
+        old.db.update("INSERT INTO tallymq_pruned VALUES (?, ?, 0, 1, 0)", forgotten, old.name);
+        try {
+            assertRefusedFor(forgotten);
+        } finally {
+            old.db.update("DELETE FROM tallymq_pruned WHERE consumer_group = ?", forgotten);
+        }
+    }
+
+    @Test
+    void aLargeInboxOfTheServiceAndOfANeighbourCostsOneSampleEach() throws Exception {
         old.db.update("DELETE FROM tallymq_inbox WHERE consumer_group <> ''");
         var pool = new WatchedPool(null);
         try (App neighbour = new App().start(Billing.class);
@@ -215,11 +227,33 @@ class RenameTest {
             addRowsOfAnotherTopic(neighbour.name);
             addRowsOfAnotherTopic(app.name);
             assertThat(firstBody(app.start(Billing.class))).isEqualTo("A");
-            assertThat(pool.pages).hasValue(1);
+            assertThat(pool.samples).hasValue(2);
         }
     }
 
-    /** Adds more than a page of rows, whose ids sort before those of real messages. */
+    @Test
+    void aLargeGroupOfTheServiceThatHasAppliedTheTopicIsNoRename() throws Exception {
+        try (App app = renamed(new WatchedPool(null))) {
+            String copy = "INSERT INTO tallymq_inbox SELECT ?, message_id, topic, 0, 0, 0 FROM tallymq_inbox WHERE topic = ?";
+            old.db.update(copy, app.name, old.name);
+            addRowsOfAnotherTopic(app.name);
+            app.start(Billing.class).send(old.message("B"));
+            assertThat(firstBody(app)).isEqualTo("B");
+        }
+    }
+
+    @Test
+    void aMissingTopicStopsTheStartAlsoBesideALargeGroup() {
+        addRowsOfAnotherTopic("collector");
+        assertThatThrownBy(() -> new App("topic=missing").start(Billing.class)).hasStackTraceContaining("UNKNOWN_TOPIC");
+    }
+
+    private void assertRefusedFor(String group) {
+        assertThatThrownBy(() -> renamed(new WatchedPool(null)).start(Billing.class))
+                .hasStackTraceContaining("as group \"" + group);
+    }
+
+    /** Adds more rows than a sample has, whose ids sort before those of real messages. */
     private void addRowsOfAnotherTopic(String group) {
         String digits = "(SELECT 0 AS n UNION SELECT 1 UNION SELECT 2 UNION SELECT 3 UNION SELECT 4 UNION SELECT 5)";
         String id = "CONCAT(REPEAT('0', 27), a.n, b.n, c.n, d.n, e.n)";
