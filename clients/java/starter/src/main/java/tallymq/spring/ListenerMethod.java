@@ -8,9 +8,11 @@ import java.lang.reflect.Method;
 import java.lang.reflect.Type;
 import java.util.List;
 import java.util.Objects;
+import java.util.Optional;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 import tallymq.Delivery;
 import tallymq.TallyException;
@@ -28,37 +30,26 @@ record ListenerMethod(
         boolean allowsNewTransactions,
         boolean keepsFailedTries,
         BoundedLog undoneLog) {
-    /** Not a synchronization, because Spring suspends those before it begins another transaction. */
-    private static final ThreadLocal<ListenerMethod> RUNNING = new ThreadLocal<>();
-
-    /** Fails if this thread runs a listener whose work must all commit with its inbox row. */
-    static void checkNewTransaction() {
-        ListenerMethod running = RUNNING.get();
-        if (running != null && !running.allowsNewTransactions()) {
-            throw new TallyException("The listener " + running.definition().getName()
-                    + " cannot begin a second transaction, because each attempt would commit that work again. "
-                    + "Join the listener's transaction, or set allowNewTransactions on @TallyListener.");
-        }
-    }
-
     void invoke(Delivery delivery, Json json) throws Exception {
         Object[] arguments =
                 parameters.stream().map(type -> argument(type, delivery, json)).toArray();
-        if (!isTransactional || OpenTransaction.find(OpenTransaction.class).isEmpty()) {
+        Optional<OpenTransaction> transaction = OpenTransaction.find(OpenTransaction.class);
+        if (!isTransactional || transaction.isEmpty()) {
             call(arguments);
-            return;
+        } else if (allowsNewTransactions) {
+            callInTransaction(arguments, delivery);
+        } else {
+            new RunningListener(ClassUtils.getQualifiedMethodName(method), transaction.get())
+                    .run(() -> callInTransaction(arguments, delivery));
         }
-        TransactionSynchronizationManager.registerSynchronization(new Committing());
-        RUNNING.set(this);
-        try {
-            if (keepsFailedTries) {
-                call(arguments);
-            } else {
-                Tries.run(method, arguments, () -> call(arguments))
-                        .ifPresent(failure -> reportUndoneTries(delivery, failure));
-            }
-        } finally {
-            RUNNING.remove();
+    }
+
+    private void callInTransaction(Object[] arguments, Delivery delivery) throws Exception {
+        if (keepsFailedTries) {
+            call(arguments);
+        } else {
+            Tries.run(method, arguments, () -> call(arguments))
+                    .ifPresent(failure -> reportUndoneTries(delivery, failure));
         }
     }
 
@@ -78,29 +69,6 @@ record ListenerMethod(
             method.invoke(bean, arguments);
         } catch (InvocationTargetException wrapper) {
             ReflectionUtils.rethrowException(wrapper.getTargetException());
-        }
-    }
-
-    /** The callbacks before the commit also run with each attempt. */
-    private final class Committing implements TransactionSynchronization {
-        @Override
-        public void beforeCommit(boolean readOnly) {
-            RUNNING.set(ListenerMethod.this);
-        }
-
-        @Override
-        public void afterCommit() {
-            RUNNING.remove();
-        }
-
-        @Override
-        public void afterCompletion(int status) {
-            RUNNING.remove();
-        }
-
-        @Override
-        public int getOrder() {
-            return HIGHEST_PRECEDENCE;
         }
     }
 

@@ -1,6 +1,5 @@
 package tallymq.spring;
 
-import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
@@ -20,7 +19,7 @@ import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import tallymq.TallyException;
-import tallymq.internal.common.Problems;
+import tallymq.internal.common.Refusals;
 import tallymq.internal.common.Transaction;
 import tallymq.internal.tables.SqlErrors;
 
@@ -33,6 +32,9 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
             "org.hibernate.event.",
             "org.hibernate.jpa.event.",
             "org.eclipse.persistence.internal.");
+
+    private static final String OTHER_DATA_SOURCE = "The transaction has no connection of TallyMQ's data source, so "
+            + "the message is not sent. See tallymq.transaction-manager.";
 
     private final PlatformTransactionManager manager;
     private final TransactionStatus status;
@@ -73,24 +75,27 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
 
     /** Returns the error for a refused publish, and rules out the commit of this thread's transaction, if any. */
     static TallyException refuse(String text) {
+        return find(OpenTransaction.class).map(open -> open.ruleOutCommit(text)).orElseGet(() -> logged(text));
+    }
+
+    /** Returns the error for a refused call. The transaction cannot commit, because the caller may catch that error. */
+    TallyException ruleOutCommit(String text) {
         TallyException error = logged(text);
-        find(OpenTransaction.class).ifPresent(open -> open.refusal = error);
+        if (refusal == null) {
+            refusal = error;
+        }
         return error;
     }
 
-    /** No rollback can take back the rows, and a Future or a callback may hide the exception. */
     private static TallyException logged(String text) {
-        var error = new TallyException(text);
-        Problems.LOG.log(Level.ERROR, text, error);
-        return error;
+        return Refusals.logged(new TallyException(text));
     }
 
     /** Returns the library's view of the transaction, which must run on this pool. */
     Transaction on(DataSource pool) {
         if (!Managers.poolOf(manager).equals(pool)
                 || !(TransactionSynchronizationManager.getResource(pool) instanceof ConnectionHolder holder)) {
-            throw new TallyException("The transaction has no connection of TallyMQ's data source, so the message is "
-                    + "not sent. See tallymq.transaction-manager.");
+            throw ruleOutCommit(OTHER_DATA_SOURCE);
         }
         if (transaction == null) {
             transaction = new Transaction(holder.getConnection());
@@ -115,7 +120,7 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
     /** Writes the pending changes of entities, because a key's order needs the row's lock before the prepare. */
     private void beforePublish() {
         if (status.isReadOnly()) {
-            throw new TallyException("The transaction is read-only, so the message is not sent.");
+            throw logged("The transaction is read-only, so the message is not sent.");
         }
         if (Managers.isJpa(manager) && !isInEntityListener()) {
             status.flush();
@@ -134,7 +139,7 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
             }
             isCommitting = true;
             if (refusal != null) {
-                throw new TallyException("The transaction rolls back, because a publish in it was refused.", refusal);
+                throw Refusals.ofCommit(refusal);
             }
             if (transaction != null && !(isJpaListener && confirmsInProvider(transaction))) {
                 transaction.confirm();
@@ -175,13 +180,7 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
 
     /** Runs a publish on a pool. If the publish fails, the transaction cannot commit. */
     void publish(DataSource pool, Consumer<Transaction> publish) {
-        Transaction own;
-        try {
-            own = on(pool);
-        } catch (TallyException wrongDataSource) {
-            refusal = wrongDataSource;
-            throw wrongDataSource;
-        }
+        Transaction own = on(pool);
         try {
             own.publishing(() -> {
                 beforePublish();

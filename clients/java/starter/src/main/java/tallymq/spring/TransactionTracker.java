@@ -39,7 +39,7 @@ final class TransactionTracker implements BeanPostProcessor, PriorityOrdered {
         @Override
         public void beforeBegin(TransactionExecution execution) {
             if (!execution.isNested() && !execution.isReadOnly()) {
-                ListenerMethod.checkNewTransaction();
+                RunningListener.refuseNewTransaction();
             }
         }
 

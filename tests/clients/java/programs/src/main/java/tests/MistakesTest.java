@@ -131,14 +131,16 @@ class MistakesTest {
         var db = new JdbcTemplate(new DriverManagerDataSource(App.URL));
         var other = new JdbcTransactionManager(db.getDataSource());
         app.context.registerBean("other", JdbcTransactionManager.class, () -> other);
-        try (App started = app.start()) {
+        try (var logs = new Logs();
+                App started = app.start()) {
             createTable(app);
             Throwable error = catchThrowable(() -> new TransactionTemplate(other).executeWithoutResult(status -> {
                 db.update("INSERT INTO " + app.name + " VALUES ('A')");
                 catchThrowable(() -> app.tally().publish(app.message("A")));
             }));
             assertThat(rows(app)).isEmpty();
-            assertThat(error).hasStackTraceContaining("data source");
+            assertThat(error).hasMessageContaining("data source");
+            assertThat(logs.errors()).singleElement().asString().contains("data source");
         }
     }
 

@@ -10,7 +10,9 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
+import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -69,8 +71,10 @@ class PlainJdbcTest {
     @Test
     void aHandlerBeginsNoSecondTransactionWithAnyClient() throws Exception {
         var refusals = new LinkedBlockingQueue<Throwable>();
+        Subscription once = Subscription.to(app.name).group(app.name).retries(1, Duration.ZERO, Duration.ZERO);
         try (TallyClient other = builder().build()) {
-            client.listen(Subscription.to(app.name).group("second"), (connection, delivery) -> {
+            client.listen(once, (connection, delivery) -> {
+                insert(connection, "H");
                 for (TallyClient each : List.of(client, other)) {
                     refusals.add(catchThrowable(() -> each.transact(second -> insert(second, "A"))));
                 }
@@ -78,8 +82,65 @@ class PlainJdbcTest {
             app.send(app.message("go"));
             assertThat(App.take(refusals)).hasMessageContaining("second transaction");
             assertThat(App.take(refusals)).hasMessageContaining("second transaction");
+            App.await("the outcome", () -> !app.deadLetterReasons().isEmpty() || !rows().isEmpty());
         }
         assertThat(rows()).isEmpty();
+    }
+
+    @AnyPlatform
+    @ParameterizedTest
+    @CsvSource({"true, no transaction of this client", "false, has a transaction already"})
+    void aCaughtRefusalIsLoggedAndRulesOutTheCommit(boolean isPublish, String refusal) {
+        try (var logs = new Logs();
+                TallyClient other = builder().build()) {
+            ThrowingCallable mistake = isPublish
+                    ? () -> other.publish(app.message("A"))
+                    : () -> client.transact(inner -> run(inner, "A"));
+            Throwable error = catchThrowable(() -> client.transact(connection -> {
+                insert(connection, "A");
+                catchThrowable(mistake);
+            }));
+            assertThat(rows()).isEmpty();
+            assertThat(error).hasMessageContaining(refusal);
+            assertThat(logs.errors()).singleElement().asString().contains(refusal);
+        }
+    }
+
+    @AnyPlatform
+    @Test
+    void eachClientPublishesInItsOwnTransactionIfTheyAreNested() throws Exception {
+        try (TallyClient other = builder().build()) {
+            client.transact(outer -> {
+                catchThrowable(() -> other.transact(inner -> {
+                    other.publish(app.message("X"));
+                    run(outer, "A");
+                    throw new IllegalStateException("the application failed");
+                }));
+                run(outer, "B");
+            });
+        }
+        assertThat(app.drain()).isEqualTo("AB");
+    }
+
+    @AnyPlatform
+    @Test
+    void aHandlersCommitAndItsLateWriteAreLoggedThoughNoCallerSeesThem() throws Exception {
+        var kept = new LinkedBlockingQueue<Connection>();
+        try (var logs = new Logs()) {
+            client.listen(Subscription.to(app.name).group(app.name), (connection, delivery) -> {
+                insert(connection, "A");
+                catchThrowable(connection::commit);
+                kept.add(connection);
+            });
+            app.send(app.message("go"));
+            App.await("the row", () -> !rows().isEmpty());
+            Connection connection = App.take(kept);
+            new FutureTask<>(() -> App.unchecked(() -> insert(connection, "B")), null).run();
+            assertThat(logs.errors())
+                    .satisfiesExactly(
+                            first -> assertThat(first).contains("cannot commit"),
+                            second -> assertThat(second).contains("attempt has ended"));
+        }
     }
 
     @AnyPlatform

@@ -265,7 +265,7 @@ final class Situations {
         });
     }
 
-    private static Work after(Work work) {
+    static Work after(Work work) {
         return () -> TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             @Override
             public void afterCommit() {

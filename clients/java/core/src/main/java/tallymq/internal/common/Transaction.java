@@ -24,6 +24,7 @@ public final class Transaction {
     private String cause = "";
     private @Nullable Work<SQLException> lastStep;
     private @Nullable Throwable failedPublish;
+    private @Nullable TallyException refusal;
     private @Nullable Failures failures;
     /** Whether {@link #failures} lacks a failed publish, and so cannot tell whether that has been undone. */
     private boolean hasUnrecordedFailure;
@@ -121,6 +122,13 @@ public final class Transaction {
         hasUnrecordedFailure = false;
     }
 
+    /** Notes a refused call. Unlike a failed publish, it is a mistake in the program, which no savepoint undoes. */
+    public void ruleOutCommit(TallyException refused) {
+        if (refusal == null) {
+            refusal = refused;
+        }
+    }
+
     /** Sets the step that verifies the transaction before COMMIT, unless there is one already. */
     public void verifyBy(Work<SQLException> step) {
         if (lastStep == null) {
@@ -153,6 +161,9 @@ public final class Transaction {
 
     /** Throws a TallyException unless the transaction may commit. */
     public void confirm() {
+        if (refusal != null) {
+            throw Refusals.ofCommit(refusal);
+        }
         if (failedPublish != null && !areFailuresUndone()) {
             throw new TallyException(
                     "The transaction rolls back, because a publish in it has failed. "

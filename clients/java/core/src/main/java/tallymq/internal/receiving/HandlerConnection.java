@@ -11,6 +11,7 @@ import java.util.Set;
 import java.util.concurrent.locks.ReadWriteLock;
 import java.util.concurrent.locks.ReentrantReadWriteLock;
 import org.jspecify.annotations.Nullable;
+import tallymq.internal.common.Refusals;
 import tallymq.internal.tables.Sql;
 import tallymq.internal.tables.SqlErrors;
 
@@ -84,10 +85,10 @@ final class HandlerConnection {
     private @Nullable Object onConnection(Object proxy, Method method, Object[] arguments) throws Throwable {
         String name = method.getName();
         if (name.equals("commit") || (name.equals("setAutoCommit") && (boolean) arguments[0])) {
-            throw new SQLException(
+            throw Refusals.logged(new SQLException(
                     "A handler cannot commit or turn on auto-commit, so this call has committed nothing. "
                             + "Return to commit the work with its inbox row, or throw to roll back.",
-                    INVALID_TRANSACTION_TERMINATION);
+                    INVALID_TRANSACTION_TERMINATION));
         }
         if (name.equals("close")) {
             return null; // The transaction's owner returns the connection to the pool.
@@ -132,9 +133,9 @@ final class HandlerConnection {
             calls.readLock().lock();
             try {
                 if (isClosed || (isEnding && !Thread.currentThread().equals(owner))) {
-                    throw new SQLException(
+                    throw Refusals.logged(new SQLException(
                             "The handler's attempt has ended, so this call on its connection has not run. "
-                                    + "Finish all database work before the handler returns.");
+                                    + "Finish all database work before the handler returns."));
                 }
                 return handler.invoke(proxy, method, arguments);
             } finally {

@@ -15,6 +15,7 @@ import tallymq.internal.broker.Layouts;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Encoded;
 import tallymq.internal.common.Problems;
+import tallymq.internal.common.Refusals;
 import tallymq.internal.common.Settings;
 import tallymq.internal.common.Threads;
 import tallymq.internal.common.Transaction;
@@ -75,7 +76,8 @@ public final class Sender {
 
     public void publish(Transaction transaction, List<Encoded> messages) throws SQLException {
         if (transaction.connection().getAutoCommit()) {
-            throw new TallyException("The connection is in auto-commit mode, so it has no transaction to publish in.");
+            throw Refusals.logged(new TallyException(
+                    "The connection is in auto-commit mode, so it has no transaction to publish in."));
         }
         Sql sql = database.in(transaction);
         transaction.verifyBy(_ -> sql.verifyNotAborted());
