@@ -9,7 +9,6 @@ import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
-import org.springframework.transaction.support.TransactionSynchronizationUtils;
 import tallymq.TallyException;
 import tallymq.internal.common.Transaction;
 
@@ -43,8 +42,12 @@ final class Checkpoint {
         callbacks.forEach(callback -> callback.savepoint(savepoint));
     }
 
-    /** Throws a TallyException if only a whole rollback can undo the work. */
-    void restore() throws SQLException {
+    /**
+     * Undoes the work, and returns the callbacks that it had registered. The caller must tell those of the rollback.
+     *
+     * @throws TallyException if only a whole rollback can undo the work
+     */
+    List<TransactionSynchronization> restore() throws SQLException {
         if (status.isRollbackOnly()) {
             throw new TallyException("The transaction is marked rollback-only, as by a failed @Transactional method.");
         }
@@ -56,7 +59,7 @@ final class Checkpoint {
         restoreDerivations.run();
         restoreEntities.run();
         MyBatis.clear();
-        TransactionSynchronizationUtils.invokeAfterCompletion(newer, TransactionSynchronization.STATUS_ROLLED_BACK);
+        return newer;
     }
 
     /** Spring can only remove all callbacks, so the older ones are registered again. */

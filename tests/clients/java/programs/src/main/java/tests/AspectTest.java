@@ -20,6 +20,7 @@ import org.apache.ibatis.session.SqlSessionFactoryBuilder;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.EnumSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.mybatis.spring.SqlSessionTemplate;
@@ -30,10 +31,15 @@ import org.springframework.aop.scope.ScopedObject;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.context.ApplicationEventPublisher;
 import org.springframework.context.annotation.Scope;
 import org.springframework.context.annotation.ScopedProxyMode;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
+import org.springframework.transaction.annotation.Propagation;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.event.TransactionPhase;
+import org.springframework.transaction.event.TransactionalEventListener;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import programs.Note;
@@ -296,6 +302,63 @@ class AspectTest {
             }
         }
         assertThat(logs.errors()).hasSize(10).allMatch(line -> line.matches(".*message \\w{32} .*keepFailedTries.*"));
+    }
+
+    /** Calls the listener once and passes its failure on, as {@code @Timed} does. */
+    static class Timing implements BeanPostProcessor {
+        @Override
+        public Object postProcessAfterInitialization(Object bean, String name) {
+            if (!(bean instanceof Noting)) {
+                return bean;
+            }
+            var factory = new ProxyFactory(bean);
+            factory.addAdvice((MethodInterceptor) call -> call.proceed());
+            return factory.getProxy();
+        }
+    }
+
+    /** Locks the row of its word, raises an event, and fails. */
+    static class Declining extends Noting {
+        @Autowired
+        ApplicationEventPublisher events;
+
+        @Override
+        public void receive(String word) {
+            calls.seen.add("call " + word);
+            db.update("UPDATE bill_state SET label = 'charged' WHERE id = ?", word);
+            events.publishEvent(word);
+            throw new IllegalStateException("the card was declined");
+        }
+    }
+
+    static class Audit extends ListenerTest.Recording {
+        @Transactional(propagation = Propagation.REQUIRES_NEW)
+        @TransactionalEventListener(phase = TransactionPhase.AFTER_ROLLBACK)
+        public void failed(String word) {
+            db.update("UPDATE bill_state SET label = 'failed' WHERE id = ?", word.equals("retried") ? "log" : word);
+            calls.seen.add("audit " + word);
+        }
+    }
+
+    /** Only an audit between two calls runs beside the listener's locks, and so writes another row. */
+    @ParameterizedTest
+    @CsvSource({
+        "tests.AspectTest$Timing, last, call last;audit last",
+        "tests.AspectTest$FanOut, last, call last;audit last",
+        "tests.AspectTest$FanOut, retried last, call retried;audit retried;call last;audit last"
+    })
+    void anAuditAfterTheRollbackOfACallCommitsByItself(Class<?> aspect, String body, String order) throws Exception {
+        var app = new App("tallymq.listener.max-attempts=1");
+        app.db.execute("CREATE TABLE IF NOT EXISTS word (label VARCHAR(10))");
+        app.db.execute("DROP TABLE IF EXISTS bill_state");
+        app.db.execute("CREATE TABLE bill_state (id VARCHAR(10) PRIMARY KEY, label VARCHAR(10))");
+        app.db.update("INSERT INTO bill_state VALUES ('last', 'open'), ('retried', 'open'), ('log', 'open')");
+        try (App started = app.start(aspect, Declining.class, Audit.class, ListenerTest.Calls.class)) {
+            app.send(app.message(body));
+            String audited = "SELECT 1 FROM bill_state WHERE label = 'failed'";
+            App.await("the audit", () -> app.db.queryForList(audited).size() == body.split(" ").length);
+            assertThat(app.context.getBean(ListenerTest.Calls.class).seen).containsExactly((Object[]) order.split(";"));
+        }
     }
 
     /** Has the proxy of {@code @RefreshScope}, and a new target for each call. */
