@@ -25,7 +25,7 @@ final class Attempt {
     }
 
     volatile Stage stage = Stage.CLAIMING;
-    boolean hasLostConnection;
+    volatile boolean hasLostConnection;
     /** Whether the server was read-only when the attempt failed. */
     boolean isDemoted;
 
@@ -105,6 +105,22 @@ final class Attempt {
             transaction.end();
         }
         return true;
+    }
+
+    /**
+     * Notes a connection that has broken at a stage after the handler. The error may not show that: a pool's error for
+     * a broken connection has no SQLSTATE, and Spring replaces the error of a commit by that of its rollback.
+     */
+    synchronized void noteIfClosed(Stage expected) {
+        try {
+            if (stage == expected
+                    && transaction != null
+                    && transaction.connection().isClosed()) {
+                hasLostConnection = true;
+            }
+        } catch (SQLException _) {
+            hasLostConnection = true;
+        }
     }
 
     synchronized Abort abortReason() {
