@@ -57,6 +57,20 @@ def test_a_slow_suite(name, database, tmp_path):
         assert_node_tests_pass(name, cluster, server)
 
 
+@pytest.mark.needs_npm
+def test_compressed_bodies_are_read(tmp_path):
+    with Cluster.create(tmp_path, node_count=1) as cluster:
+        cluster.start()
+        cluster.create_topic("compressed")
+        for compression in ("zstd", "lz4"):
+            with Tally(cluster.url, compression=compression, timeout_s=DEADLINE_S) as tally:
+                tally.publish("compressed", bytes(1 << 20), key=f"small {compression}")
+                tally.publish("compressed", bytes(16 << 20), key=f"large {compression}")
+        _, script = nodejs.program("compression.test")
+        variables = {"TEST_NODES": cluster.addresses, "TEST_DATABASE": "none"}
+        assert "# fail 0" in toolchains.run(nodejs.PACKAGE, "node", "--test-reporter=tap", script, **variables)
+
+
 def install_with_nest(project, release, *others):
     """Make a project of the compiled tests, the packed package, a release of NestJS and other packages."""
     nodejs.build()
