@@ -168,6 +168,21 @@ test("a large group counts only if it has applied the topic", async (t) => {
   await service.sql(`DELETE FROM tallymq_inbox WHERE consumer_group = '${large}'`);
 });
 
+test("a large group counts if the broker knows that it has read the topic", async (t) => {
+  const service = await Service.start(t);
+  const { name, topic, stack } = service;
+  await service.received();
+  await service.tally.close();
+  await service.sql(`DELETE FROM tallymq_inbox WHERE consumer_group = '${name}'`);
+  const rows = Array.from({ length: 1_000 }, (_, place) => `('${name}', '!${place}', 'another', 0, 0, 1)`);
+  await service.sql(`INSERT INTO tallymq_inbox VALUES ${rows.join()}`);
+  const tally = new Tally({ service: `${name}-renamed`, nodes: NODES, database: stack.adapter });
+  t.after(() => tally.close());
+  tally.handle(topic, () => {});
+  await assert.rejects(tally.start(), new RegExp(`as group "${name}"`));
+  await service.sql(`DELETE FROM tallymq_inbox WHERE consumer_group = '${name}'`);
+});
+
 test("a stop does not wait for the search", async (t) => {
   const service = await renamed(t);
   const [begun, begin] = latch();
