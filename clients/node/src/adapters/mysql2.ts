@@ -2,6 +2,11 @@ import { check } from "../common/settings.js";
 import { type Adapter, poolSizeOf } from "./adapter.js";
 import { type Borrowed, transact } from "./borrowed.js";
 
+/** The statements that a ROLLBACK undoes completely, unless they have `OUTLIVES_ROLLBACK`. */
+const TRANSACTIONAL = /^\s*(?:SELECT|INSERT|UPDATE|DELETE|REPLACE|WITH|SAVEPOINT|RELEASE|ROLLBACK\s+TO)\b/i;
+/** A named lock, an assignment to a user variable, or a further statement. */
+const OUTLIVES_ROLLBACK = /GET_LOCK|:=|INTO\s+@|;\s*\S/i;
+
 interface PoolConnection {
   query(text: string, values?: string[]): Promise<[unknown, unknown]>;
   release(): void;
@@ -29,10 +34,15 @@ export function mysql2Adapter<Connection extends PoolConnection>(pool: Pool<Conn
 
 async function borrow<Connection extends PoolConnection>(pool: Pool<Connection>): Promise<Borrowed<Connection>> {
   const connection = await pool.getConnection();
+  let isClean = true;
   return {
     connection,
-    // Locks, settings and temporary tables all outlive a ROLLBACK, and a reset would also undo the pool's own set-up.
-    isSessionClean: async () => false,
+    // MySQL cannot list a session's locks, settings and temporary tables, and a reset would undo the pool's own set-up.
+    isSessionClean: async () => isClean,
+    noteStatement(statement) {
+      const text = String(Object(statement).sql ?? statement);
+      isClean &&= TRANSACTIONAL.test(text) && !OUTLIVES_ROLLBACK.test(text);
+    },
     async begin(isolation) {
       if (isolation) await connection.query(`SET TRANSACTION ISOLATION LEVEL ${isolation}`);
       await connection.query("BEGIN");
