@@ -533,36 +533,6 @@ for (const stack of IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS) {
   });
 }
 
-for (const stack of STACKS.filter((name) => ["knex", "sequelize", "typeorm"].includes(name))) {
-  test(`${stack} refuses a handler's second transaction, unless the handler allows it`, async (t) => {
-    const service = await Service.start(t, stack, { mode: "test" }, 2);
-    const other = await Service.start(t, stack, { mode: "test" });
-    const { tally } = service;
-    const writeApart = ({ stack: { pool } }: Service, label: string) =>
-      (pool as { transaction(work: (tx: unknown) => unknown): Promise<unknown> }).transaction((tx) =>
-        service.write(tx, label),
-      );
-    tally.handle("thrown", () => writeApart(service, "thrown"));
-    tally.handle("caught", () => writeApart(service, "caught").catch(String));
-    tally.handle("allowed", () => writeApart(service, "allowed"), { allowNewTransactions: true });
-    const [resumed, resume] = latch();
-    let later: Promise<unknown> | undefined;
-    tally.handle("right", async (_, tx) => {
-      await service.savepoint(tx, (inner) => service.write(inner, "nested"));
-      await other.transaction((own) => other.write(own, "elsewhere"));
-      await tally.migrate();
-      later = resumed.then(() => writeApart(service, "later"));
-    });
-    for (const topic of ["thrown", "caught"]) {
-      await assert.rejects(tally.testing().deliver(topic, "a"), /second transaction.*allowNewTransactions/);
-    }
-    for (const topic of ["allowed", "right"]) await tally.testing().deliver(topic, "a");
-    resume();
-    await later;
-    assert.deepEqual(await service.rows(), ["allowed", "later", "nested"]);
-  });
-}
-
 for (const end of ["commit", "rollback"] as const) {
   test(`a handler's own ${end}() through knex makes a dead letter`, async (t) => {
     const service = await Service.start(t, "knex");
@@ -578,7 +548,7 @@ async function connectionId(service: Service, tx: unknown): Promise<string> {
   return String(row?.id);
 }
 
-for (const stack of IS_POSTGRES ? ["driver", "drizzle"] : ["drizzle"]) {
+for (const stack of ["driver", "drizzle"]) {
   test(`RetryLater and Postpone cost ${stack} no connection`, async (t) => {
     const service = await Service.start(t, stack, {}, 1);
     const ids = new Set<string>();
@@ -593,13 +563,11 @@ for (const stack of IS_POSTGRES ? ["driver", "drizzle"] : ["drizzle"]) {
 }
 
 test("a session's lock, temporary table or prepared statement does not outlive RetryLater", async (t) => {
-  const service = await Service.start(t, "driver", {}, 1);
+  const service = await Service.start(t, "driver", { mode: "test" }, 1);
   const other = await Service.create(t);
+  service.tally.handle(service.topic, ({ payload }, tx) => service.sql(payload, tx).then(postpone));
   const leaveBehind = (text: string) =>
-    assert.rejects(
-      service.transaction((tx) => service.sql(text, tx).then(postpone)),
-      RetryLater,
-    );
+    assert.rejects(service.tally.testing().deliver(service.topic, text), RetryLater);
   const tryLock = `SELECT ${IS_POSTGRES ? "pg_try_advisory_lock(7)" : "GET_LOCK('job', 0)"} AS granted`;
   await leaveBehind(tryLock);
   await waitFor("the lock", async () => (await other.sql(tryLock))[0]?.granted);

@@ -158,7 +158,9 @@ async function stop({ stack, close, isStopLimited }: Service): Promise<void> {
 }
 
 async function main(): Promise<void> {
-  emit("hello", { lacks: ["retry_policy", "own_transactions"] });
+  // On these stacks, the suite's senders begin their transactions on a bare connection, where the client cannot see them.
+  const isBare = ["driver", "drizzle"].includes(process.argv[2] ?? "");
+  emit("hello", { lacks: ["retry_policy", ...(isBare ? ["own_transactions"] : [])] });
   let service: Service | undefined;
   for await (const line of createInterface({ input: process.stdin })) {
     const command: Command = JSON.parse(line);

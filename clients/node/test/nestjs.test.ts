@@ -7,7 +7,7 @@ import { ClsPluginTransactional, type TransactionalAdapter, TransactionHost } fr
 import { TransactionalAdapterTypeOrm } from "@nestjs-cls/transactional-adapter-typeorm";
 import type { Knex } from "knex";
 import { ClsModule } from "nestjs-cls";
-import { Decline, type HandleOptions, type Message, RetryLater, Tally, typeormAdapter } from "tallymq";
+import { Decline, type Message, RetryLater, Tally, typeormAdapter } from "tallymq";
 import { TallyModule, type TallyModuleOptions } from "tallymq/nestjs";
 import { DataSource, type EntityManager } from "typeorm";
 import {
@@ -160,12 +160,18 @@ test("a service's late write through a host's Drizzle transaction is refused", a
   await assertCreditsOnce(service, app.get(Tally), run).finally(() => app.close());
 });
 
-test("a host that is not joined stops the start, if the ORM does not show a second transaction", async (t) => {
+test("without transactionHost, only a handler that calls a service of Drizzle fails", async (t) => {
   const service = await Service.create(t, "drizzle");
-  const start = (options: HandleOptions) =>
-    startWithHost(service, (tally) => tally.handle(service.topic, () => {}, options), false);
-  await assert.rejects(start({}), /would not join.*`transactionHost`.*`allowNewTransactions`/);
-  await (await start({ allowNewTransactions: true })).close();
+  const app = await startWithHost(service, (tally) => tally.handle(service.topic, handle), false);
+  function handle({ payload }: Message<string>, tx: unknown) {
+    if (payload === "passes") return service.write(tx, payload);
+    const host = app.get(TransactionHost);
+    return host.withTransaction(() => service.write(host.tx, payload));
+  }
+  for (const label of ["calls", "passes"]) await app.get(Tally).send(service.topic, label, { key: label });
+  const isRefused = () => /second transaction.*`transactionHost`/.test(service.logs.join());
+  await waitFor("both", async () => isRefused() && (await service.rows()).length > 0).finally(() => app.close());
+  assert.deepEqual(await service.rows(), ["passes"]);
 });
 
 test("a handler's own rollback of a host's Knex transaction makes a dead letter", async (t) => {
@@ -184,25 +190,30 @@ test("a handler's own rollback of a host's Knex transaction makes a dead letter"
   assert.match(service.logs.join(), /dead letter.*has ended its transaction/);
 });
 
-test("`send` is refused in a host's Knex transaction, and not in a joined context that outlives it", async (t) => {
-  const service = await Service.create(t, "knex");
-  const app = await startWithHost(service);
-  const tally = app.get(Tally);
-  const host = app.get(TransactionHost);
-  const [committed, noteCommit] = latch();
-  let later: Promise<unknown> | undefined;
-  const joined = async () => {
-    await assert.rejects(tally.send(service.topic, "plain"), /`immediate: true`/);
-    later = committed.then(() => tally.send(service.topic, "later", { key: "k" }));
-  };
-  try {
-    await host.withTransaction(() => host.withTransaction(joined));
-    noteCommit();
-    assert.equal(typeof (await later), "string");
-  } finally {
-    await app.close();
-  }
-});
+for (const stack of ["knex", "drizzle"]) {
+  test(`\`send\` is refused in a host's ${stack} transaction, and not in a joined context that outlives it`, async (t) => {
+    const service = await Service.create(t, stack);
+    const app = await startWithHost(service);
+    const tally = app.get(Tally);
+    const host = app.get(TransactionHost);
+    const [ended, noteEnd] = latch();
+    let later: Promise<unknown> | undefined;
+    const joined = async () => {
+      await tally.send(service.topic, "plain").catch(String);
+      later = ended.then(() => tally.send(service.topic, "later", { key: "k" }));
+    };
+    try {
+      await assert.rejects(
+        host.withTransaction(() => host.withTransaction(joined)),
+        /`immediate: true`/,
+      );
+      noteEnd();
+      assert.equal(typeof (await later), "string");
+    } finally {
+      await app.close();
+    }
+  });
+}
 
 test("a service of nestjs-cls joins the handler's transaction", async (t) => {
   const service = await Service.create(t);
@@ -266,7 +277,10 @@ for (const setting of ["transactionHost", "runInTransaction"]) {
       await tally.send("mails", "immediate", { immediate: true });
       later = committed.then(() => tally.send("mails", "later"));
     };
-    await transact(() => transact(joined));
+    await assert.rejects(
+      transact(() => transact(joined)),
+      /`immediate: true`/,
+    );
     noteCommit();
     await later;
     const payloads = (await tally.testing().published()).map(({ payload }) => payload);
@@ -284,7 +298,10 @@ test("a host's transaction does not commit after a caught publish on the pool", 
     await (host.tx as EntityManager).query(`INSERT INTO ${service.name} VALUES ('debit')`);
     await assert.rejects(tally.publish(source.manager, service.topic, "a", { key: "k" }), /needs an open transaction/);
   };
-  await host.withTransaction(pay).finally(() => app.close());
+  await assert.rejects(
+    host.withTransaction(pay).finally(() => app.close()),
+    /needs an open transaction/,
+  );
   assert.deepEqual(await service.rows(), []);
 });
 

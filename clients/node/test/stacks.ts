@@ -27,8 +27,12 @@ export interface Stack {
   adapter: Adapter<unknown>;
   /** What an application might pass by mistake in place of a transaction. */
   pool: unknown;
+  /** The ORM's own transaction, where the adapter's differs from it. */
+  transaction?: (work: (tx: unknown) => Promise<unknown>) => Promise<unknown>;
   /** The ORM's own nested transaction. */
   nest?: (tx: unknown, work: (tx: unknown) => Promise<unknown>) => Promise<unknown>;
+  /** The ORM's own read-only transaction, if it has an option for that. */
+  readOnly?: (work: (tx: unknown) => Promise<unknown>) => Promise<unknown>;
   close(): Promise<unknown>;
 }
 
@@ -65,6 +69,8 @@ function checkingColumns<Tx>(adapter: Adapter<Tx>): Adapter<Tx> {
 
 const nest: Stack["nest"] = (tx, work) => (tx as { transaction(run: typeof work): Promise<unknown> }).transaction(work);
 
+const READ_ONLY = { accessMode: "read only", isolationLevel: "repeatable read" } as const;
+
 const isPostgres = (url: string) => url.startsWith("postgresql:");
 
 async function pgPool(connectionString: string, max: number) {
@@ -93,11 +99,21 @@ async function drizzle(url: string, size: number): Promise<Stack> {
     const { drizzle } = await import("drizzle-orm/node-postgres");
     const db = drizzle(pool);
     const adapter = drizzleAdapter(db, sql, { onClient: (client) => drizzle(client) });
-    return { ...stackOf(adapter, db, () => pool.end()), nest };
+    return {
+      ...stackOf(adapter, db, () => pool.end()),
+      nest,
+      transaction: (work) => db.transaction(work),
+      readOnly: (work) => db.transaction(work, READ_ONLY),
+    };
   }
   const pool = await mysqlPool(url, size);
   const db = (await import("drizzle-orm/mysql2")).drizzle(pool);
-  return { ...stackOf(drizzleAdapter(db, sql), db, () => pool.end()), nest };
+  return {
+    ...stackOf(drizzleAdapter(db, sql), db, () => pool.end()),
+    transaction: (work) => db.transaction(work),
+    nest,
+    readOnly: (work) => db.transaction(work, READ_ONLY),
+  };
 }
 
 async function drizzleWithoutOnClient(url: string, size: number): Promise<Stack> {
@@ -127,7 +143,11 @@ async function knex(connection: string, max: number): Promise<Stack> {
   // Knex logs to stdout, which carries the conformance suite's events.
   const log = { warn: console.error, error: console.error };
   const db = (await import("knex")).default({ client, connection, pool: { min: 0, max }, log });
-  return { ...stackOf(knexAdapter(db), db, () => db.destroy()), nest };
+  return {
+    ...stackOf(knexAdapter(db), db, () => db.destroy()),
+    nest,
+    readOnly: (work) => db.transaction(work, { readOnly: true }),
+  };
 }
 
 async function sequelize(url: string, max: number): Promise<Stack> {
@@ -135,6 +155,7 @@ async function sequelize(url: string, max: number): Promise<Stack> {
   return {
     ...stackOf(sequelizeAdapter(db), db, () => db.close()),
     nest: (tx, work) => db.transaction({ transaction: tx as never }, work),
+    readOnly: (work) => db.transaction({ readOnly: true }, work),
   };
 }
 
@@ -150,7 +171,11 @@ async function kysely(url: string, size: number): Promise<Stack> {
     ? new PostgresDialect({ pool: await pgPool(url, size) })
     : new MysqlDialect({ pool: (await mysqlPool(url, size)).pool as never });
   const db = new Kysely({ dialect });
-  return stackOf(kyselyAdapter(db, sql), db, () => db.destroy());
+  return {
+    ...stackOf(kyselyAdapter(db, sql), db, () => db.destroy()),
+    transaction: (work) => db.transaction().execute(work),
+    readOnly: (work) => db.transaction().setAccessMode("read only").setIsolationLevel("repeatable read").execute(work),
+  };
 }
 
 async function prisma(url: string, size: number): Promise<Stack> {
@@ -193,5 +218,9 @@ export async function prisma8(url: string, size: number, timeoutMs?: number): Pr
 async function typeorm(url: string, poolSize: number): Promise<Stack> {
   const { DataSource } = await import("typeorm");
   const source = await new DataSource({ type: isPostgres(url) ? "postgres" : "mysql", url, poolSize }).initialize();
-  return { ...stackOf(typeormAdapter(source), source.manager, () => source.destroy()), nest };
+  return {
+    ...stackOf(typeormAdapter(source), source.manager, () => source.destroy()),
+    nest,
+    transaction: (work) => source.transaction(work),
+  };
 }

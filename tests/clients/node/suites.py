@@ -3,14 +3,14 @@
 from tests.support import nodejs, toolchains
 from tests.support.servers import Postgres
 
-SLOW_SUITES = ["blocks", "flushes", "managed", "production", "renames"]
+SLOW_SUITES = ["blocks", "flushes", "losses", "managed", "production", "renames"]
 """These take longer than CI has time for, and so belong to the soak tier."""
 
 
 def suites_for(server) -> list[str]:
     common = ["adapters", "batches", "blocks", "claims", "client", "managed", "mistakes", "production"]
-    common += ["flushes", "renames"]
-    return [*common, "lifecycle", "nestjs", "nestjs-esm", "nodes"] if isinstance(server, Postgres) else common
+    common += ["flushes", "losses", "payloads", "renames", "transactions"]
+    return [*common, "lifecycle", "nestjs", "nodes"] if isinstance(server, Postgres) else common
 
 
 def addresses_of(cluster, server) -> dict[str, str]:

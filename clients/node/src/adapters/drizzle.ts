@@ -1,8 +1,11 @@
+import { refuseSecondTransaction } from "../common/handler-call.js";
+import { tracked } from "../common/open-transactions.js";
 import { check, refuseUnknown } from "../common/settings.js";
 import { isReadOnly } from "../tables/failures.js";
 import { type Adapter, type Isolation, poolSizeOf } from "./adapter.js";
 import { DrizzleGuard } from "./drizzle-guard.js";
 import { borrowFromPg } from "./pg.js";
+import { wrapMethod } from "./wrapping.js";
 
 /** A member that only a pool has, in node-postgres, mysql2 and Postgres.js. */
 const POOL_MEMBERS = ["totalCount", "getConnection", "begin"];
@@ -46,7 +49,13 @@ export function drizzleAdapter<Query, Tx extends { execute(query: Query): Promis
   const { onClient } = options;
   const pgPool = "totalCount" in Object(db.$client) ? (db.$client as PgPool) : undefined;
   check(!onClient || pgPool !== undefined, "`onClient` is only for Drizzle on node-postgres.");
+  wrapMethod(db, "transaction", async (open, [work, config]) => {
+    if (Object(config).accessMode === "read only") return open(work, config);
+    refuseSecondTransaction(db);
+    return open(tracked(db, work), config);
+  });
   return {
+    orm: db,
     // The end of a session could end the process under pg, and fails the next user's statement under Postgres.js.
     discardsBy: onClient ? "closing" : undefined,
     mayJoinStatements: true,

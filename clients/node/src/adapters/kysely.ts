@@ -1,4 +1,7 @@
+import { refuseSecondTransaction } from "../common/handler-call.js";
+import { tracked } from "../common/open-transactions.js";
 import { type Adapter, type Isolation, lateStatement } from "./adapter.js";
+import { intercept, type Method, wrapMethod } from "./wrapping.js";
 
 interface TransactionBuilder<Tx> {
   setIsolationLevel(isolation: Isolation): TransactionBuilder<Tx>;
@@ -21,6 +24,9 @@ export function kyselyAdapter<Executor, Tx extends Executor>(
   db: { transaction(): TransactionBuilder<Tx> },
   sql: (strings: TemplateStringsArray, ...values: string[]) => { execute(tx: Executor): Promise<{ rows: unknown }> },
 ): Adapter<Tx> {
+  for (const name of ["transaction", "startTransaction"]) {
+    wrapMethod(db, name, (create) => watchBuilder(db, create() as object, false));
+  }
   // Only recent versions of Kysely refuse a statement after the transaction's end.
   async function runGuarded(tx: Tx, work: (tx: Tx) => Promise<void>): Promise<void> {
     let hasEnded = false;
@@ -50,6 +56,7 @@ export function kyselyAdapter<Executor, Tx extends Executor>(
     if (unanswered) await waitBehindQueue();
   }
   return {
+    orm: db,
     mayJoinStatements: true,
     query: async (tx, { strings, values }) => (await sql(strings, ...values).execute(tx)).rows,
     transaction(work, isolation) {
@@ -57,4 +64,19 @@ export function kyselyAdapter<Executor, Tx extends Executor>(
       return db.transaction().execute((tx) => runGuarded(tx, work));
     },
   };
+}
+
+/** Returns a builder whose `execute` is refused in a handler, and tracks its callback, unless it is read-only. */
+function watchBuilder(db: object, builder: object, isReadOnly: boolean): object {
+  const executeWritable = async (execute: Method, [work, ...options]: unknown[]) => {
+    refuseSecondTransaction(db);
+    return execute(tracked(db, work), ...options);
+  };
+  return intercept(builder, (name, method, parameters) => {
+    if (name === "execute" && !isReadOnly) return executeWritable(method, parameters);
+    const result = method(...parameters);
+    // Each setter returns a new builder.
+    if (name === "setAccessMode") return watchBuilder(db, result as object, parameters[0] === "read only");
+    return name === "setIsolationLevel" ? watchBuilder(db, result as object, isReadOnly) : result;
+  });
 }

@@ -1,10 +1,13 @@
 import { setTimeout } from "node:timers/promises";
+import { forbiddingCallOf, type HandlerCall } from "../common/handler-call.js";
+import { tracked } from "../common/open-transactions.js";
 import { check } from "../common/settings.js";
 import { now } from "../common/time.js";
 import { TallyError } from "../errors.js";
-import { isSuspended } from "../tables/failures.js";
+import { isAborted, isReadOnly, isSuspended } from "../tables/failures.js";
 import type { Adapter, Statement } from "./adapter.js";
 import { LEVELS } from "./prisma.js";
+import { wrapMethod } from "./wrapping.js";
 
 const TEXT = { codecId: "pg/text@1", nullable: true } as const;
 /** Shorter than the wait for a timed-out handler's connection, so that the handler's session can still be ended. */
@@ -34,6 +37,8 @@ interface Transaction {
   execute(plan: never): PromiseLike<unknown>;
 }
 
+type Work = (tx: Transaction) => unknown;
+
 interface Client<Tx> {
   transaction(
     work: (tx: Tx) => Promise<void>,
@@ -44,12 +49,41 @@ interface Client<Tx> {
 /** Adapts a client of Prisma 8, from `@prisma/orm-postgres`. A transaction is the argument of `db.transaction`'s callback. */
 export function prisma8Adapter<Tx extends Transaction>(db: Client<Tx>): Adapter<Tx> {
   check("raw" in Object(db), "`prisma8Adapter` needs a client of Prisma 8. For a `PrismaClient`, use `prismaAdapter`.");
+  wrapMethod(db, "transaction", (open, [work, options]) => {
+    const call = forbiddingCallOf(db);
+    return open(call ? readingOnly(call, work as Work) : tracked(db, work), options);
+  });
   return {
+    orm: db,
     discardsBy: "termination",
     query: sendWhenAccepted,
     // The timeout that the application has chosen for its requests would fail a slow handler.
     transaction: (work, isolation) =>
       db.transaction(work, isolation ? { timeout: null, isolationLevel: LEVELS[isolation] } : { timeout: null }),
+  };
+}
+
+/**
+ * Returns the callback for a handler's second transaction. Prisma has no option for a read-only transaction, so the
+ * adapter makes each one read-only, and the database refuses its first write.
+ */
+function readingOnly(call: HandlerCall, work: Work): Work {
+  return async (tx) => {
+    const makeReadOnly = () => tx.execute(tx.raw.sql`SET TRANSACTION READ ONLY`.affectedCount().build() as never);
+    await makeReadOnly();
+    let result: unknown;
+    try {
+      result = await work(tx);
+    } catch (cause) {
+      throw isReadOnly(cause) || isAborted(cause) ? call.refuseSecondTransaction({ cause }) : cause;
+    }
+    try {
+      // If the callback has caught the error of a write, the transaction is aborted, and any statement shows that.
+      await makeReadOnly();
+    } catch (cause) {
+      throw isAborted(cause) ? call.refuseSecondTransaction({ cause }) : cause;
+    }
+    return result;
   };
 }
 

@@ -1,5 +1,7 @@
 import { currentCall, refuseSecondTransaction } from "../common/handler-call.js";
+import { tracked } from "../common/open-transactions.js";
 import { type Adapter, lateStatement, poolSizeOf } from "./adapter.js";
+import { wrapMethod } from "./wrapping.js";
 
 interface Sequelize<Transaction> {
   transaction(options: object, work: (transaction: Transaction) => Promise<void>): Promise<unknown>;
@@ -7,7 +9,7 @@ interface Sequelize<Transaction> {
   transaction(work: never): Promise<unknown>;
   transaction(): Promise<Transaction>;
   query(text: string, options: object): Promise<unknown>;
-  addHook(event: "beforeQuery", hook: (options: { transaction?: unknown }) => void): unknown;
+  addHook(event: "beforeQuery", hook: (options: { transaction?: unknown; readOnly?: boolean }) => void): unknown;
   readonly config: { readonly pool?: { readonly max?: number } };
 }
 
@@ -39,8 +41,12 @@ export function sequelizeAdapter<Transaction extends object>(sequelize: Sequeliz
     if (transaction.parent || begun.has(transaction)) return;
     // The ROLLBACK after a refusal must pass, or Sequelize would close the connection.
     begun.add(transaction);
-    refuseSecondTransaction(sequelize);
+    // The first statement has the transaction's own options.
+    if (!options.readOnly) refuseSecondTransaction(sequelize);
   });
+  wrapMethod(sequelize, "transaction", (open, parameters) =>
+    Object(parameters[0]).readOnly ? open(...parameters) : open(...parameters.map((each) => tracked(sequelize, each))),
+  );
   return {
     orm: sequelize,
     discardsBy: "termination",

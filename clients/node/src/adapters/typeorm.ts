@@ -1,6 +1,8 @@
+import { tracked } from "../common/open-transactions.js";
 import { check, refuseUnknown } from "../common/settings.js";
 import { type Adapter, type Isolation, poolSizeOf } from "./adapter.js";
 import { guard, outsideHandler, runnerOf } from "./typeorm-guard.js";
+import { wrapMethod } from "./wrapping.js";
 
 const LEVELS = { "read committed": "READ COMMITTED", "read uncommitted": "READ UNCOMMITTED" } as const;
 
@@ -24,6 +26,9 @@ export function typeormAdapter<Manager extends { query(text: string, values: str
   refuseUnknown(options, ["runInTransaction"]);
   const { runInTransaction } = options;
   const { extra, poolSize } = dataSource.options;
+  wrapMethod(dataSource, "transaction", (open, parameters) =>
+    open(...parameters.map((each) => tracked(dataSource, each))),
+  );
   const open: Adapter<Manager>["transaction"] = (work, isolation) => {
     if (isolation) return dataSource.transaction(LEVELS[isolation], work);
     if (!runInTransaction) {
@@ -46,6 +51,7 @@ export function typeormAdapter<Manager extends { query(text: string, values: str
     orm: dataSource,
     // With typeorm-transactional, `manager` is that of the caller's transaction.
     isInTransaction: () => runnerOf(dataSource.manager)?.isTransactionActive ?? false,
+    isPool: (manager) => !runnerOf(manager),
     connectionOf: runnerOf,
     async query(manager, { text, values }) {
       // For UPDATE and DELETE on PostgreSQL, TypeORM returns the rows and their count.

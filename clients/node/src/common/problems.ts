@@ -1,5 +1,6 @@
 import { TallyError } from "../errors.js";
 import type { Logger } from "../types.js";
+import type { Callback } from "./callback.js";
 import { now } from "./time.js";
 
 const REPEAT_AFTER_MS = 60_000;
@@ -122,6 +123,18 @@ export class Problems {
   clear(activity: string): void {
     this.#failing.delete(activity);
     this.#loopFailsSince.delete(activity);
+  }
+
+  /**
+   * Logs a refusal where it happens, because the application may swallow it. Its stack names the refused line.
+   *
+   * @param callbacks - those whose transactions must not commit after the refusal
+   * @returns the error, for the caller to throw
+   */
+  refuse(error: TallyError, ...callbacks: (Callback | undefined)[]): TallyError {
+    for (const callback of callbacks) callback?.fail(error);
+    this.log("error", error.message, withoutParameters(error));
+    return error;
   }
 
   /** Logs an event at most once a minute. Only the detail may vary, because each event is remembered. */

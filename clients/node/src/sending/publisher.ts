@@ -1,5 +1,6 @@
 import type { Outgoing } from "../common/encoding.js";
-import { runningCallOf } from "../common/handler-call.js";
+import { type HandlerCall, runningCallOf } from "../common/handler-call.js";
+import { openCallbackOf } from "../common/open-transactions.js";
 import { describe, type Problems } from "../common/problems.js";
 import { partsOf } from "../common/sizes.js";
 import { within } from "../common/time.js";
@@ -51,6 +52,8 @@ export class HandlerRun {
 interface Publish {
   readonly messages: Promise<Outgoing[]>;
   readonly signal: AbortSignal | undefined;
+  /** The running handler that publishes. */
+  readonly call: HandlerCall | undefined;
 }
 
 interface Failure {
@@ -59,6 +62,8 @@ interface Failure {
   readonly isDoomed: boolean;
   /** Whether the publish has found no transaction: it got a pool or another object, or the ORM has refused it. */
   readonly isStray: boolean;
+  /** Whether the publish has reached a connection. A rollback to a savepoint may then have made it stray. */
+  readonly isLocated: boolean;
 }
 
 /** A publish in the queue of its transaction. */
@@ -83,6 +88,10 @@ export class Publisher<Tx> {
     this.#batches = new Batches(database);
   }
 
+  get isPostgres(): boolean {
+    return this.database.isPostgres;
+  }
+
   /**
    * Runs its statements in the caller's async context, where a proxy finds the transaction. The publishes of one
    * transaction are written one after another, so that they keep their order.
@@ -90,25 +99,38 @@ export class Publisher<Tx> {
    * @param encoding - returns at least one message, and throws for a bad one
    */
   async publish(tx: Tx, encoding: () => Outgoing[], signal?: AbortSignal): Promise<void> {
-    const call = runningCallOf(this.database.adapter);
-    const outcome = this.#publish(tx, encoding, signal);
-    call?.publishes.add(outcome);
-    const failure = await outcome.finally(() => call?.publishes.delete(outcome));
+    const { adapter } = this.database;
+    const call = runningCallOf(adapter);
+    const callback = openCallbackOf(adapter.orm);
+    if (Object(tx) !== tx) throw this.problems.refuse(new TallyError(NEEDS_TRANSACTION), call?.callback, callback);
+    const outcome = this.#publish(tx, encoding, signal, call);
+    const waiting = [call?.callback.publishes, callback?.publishes];
+    for (const publishes of waiting) publishes?.add(outcome);
+    const failure = await outcome.finally(() => {
+      for (const publishes of waiting) publishes?.delete(outcome);
+    });
     if (!failure) return;
-    // The publish has not reached a transaction that it could keep from committing, but the handler's is known.
-    if (call && failure.isStray) call.failure ??= { error: failure.error };
+    // The publish has not reached a transaction that it could keep from committing, but the caller's is known.
+    if (failure.isStray) call?.callback.fail(failure.error);
+    const isPool = tx === adapter.orm || adapter.isPool?.(tx);
+    if (isPool || (failure.isStray && !failure.isLocated)) callback?.fail(failure.error);
     throw failure.error;
   }
 
-  async #publish(tx: Tx, encoding: () => Outgoing[], signal?: AbortSignal): Promise<Failure | undefined> {
-    if (Object(tx) !== tx) return { error: new TallyError(NEEDS_TRANSACTION), isDoomed: false, isStray: true };
+  async #publish(
+    tx: Tx,
+    encoding: () => Outgoing[],
+    signal?: AbortSignal,
+    call?: HandlerCall,
+  ): Promise<Failure | undefined> {
     // The payload is encoded now, because the caller may change it while the publish waits.
     const messages = Promise.try(encoding);
     messages.catch(() => {}); // It is awaited once there is a transaction to fail.
+    const publish = { messages, signal, call };
     let failure: Failure | undefined;
     try {
       await this.#batches.join(tx, async (batch) => {
-        const queued = { batch, outcome: this.#writeAfter(this.#last.get(batch.key), batch, { messages, signal }) };
+        const queued = { batch, outcome: this.#writeAfter(this.#last.get(batch.key), batch, publish) };
         this.#last.set(batch.key, queued);
         failure = await queued.outcome;
         if (this.#last.get(batch.key) === queued) this.#last.delete(batch.key);
@@ -120,7 +142,7 @@ export class Publisher<Tx> {
   }
 
   async #writeAfter(previous: Queued | undefined, batch: Batch, publish: Publish): Promise<Failure | undefined> {
-    const { signal } = publish;
+    const { signal, call } = publish;
     const run = this.runs.get(batch.transactionKey);
     let anchor: Anchor | undefined;
     try {
@@ -131,6 +153,10 @@ export class Publisher<Tx> {
       } else if (previous) {
         const failure = await outcomeOf(previous, anchor);
         if (failure?.isDoomed) throw failure.error;
+      }
+      if (call && !run && (await this.#isSecondTransaction(call, anchor))) {
+        const error = call.refuseSecondTransaction();
+        return { error, isDoomed: await anchor.doom(), isStray: false, isLocated: true };
       }
       const parts = partsOf(await publish.messages);
       for (const part of parts) {
@@ -145,6 +171,14 @@ export class Publisher<Tx> {
     }
   }
 
+  /** Judges a handler's publish outside the handler's transaction. So the database shows what no adapter has seen. */
+  async #isSecondTransaction(call: HandlerCall, anchor: Anchor): Promise<boolean> {
+    // Another client on the same adapter does not know the transactions of this client's handlers.
+    if (!call.forbidsSecondTransaction || call.client.problems !== this.problems) return false;
+    // On a pool, the anchor has ended with its own statement.
+    return anchor.isSetIn(anchor.db);
+  }
+
   /** @param place - missing if the publish has not found its connection */
   async #fail(cause: unknown, signal?: AbortSignal, place?: { anchor?: Anchor; run?: HandlerRun }): Promise<Failure> {
     const { anchor, run } = place ?? {};
@@ -153,14 +187,14 @@ export class Publisher<Tx> {
     const error = isCancelled || isConflict(cause) ? cause : explain(cause);
     if (run && anchor && !isOvertaken(error)) {
       run.noteFailure(anchor, error);
-      return { error, isDoomed: false, isStray: false };
+      return { error, isDoomed: false, isStray: false, isLocated: true };
     }
     // The caller may never see this error: some ORMs replace it with that of their ROLLBACK.
     if (!isCancelled) this.problems.logRarely("error", "A publish has failed", describe(error));
     const isDoomed = (await anchor?.doom()) ?? false;
     // A pool's connection has another key than the handler's, and nothing to doom.
     const isStray = place ? !run && !isDoomed : !isOvertaken(error);
-    return { error, isDoomed, isStray };
+    return { error, isDoomed, isStray, isLocated: place !== undefined };
   }
 }
 

@@ -10,7 +10,6 @@ import { StatementQueue } from "./statement-queue.js";
 
 /** After this time the caller goes on, so that a connection that has died in silence stops no loop for ever. */
 const SILENCE_MS_MAX = 60_000;
-const UNJOINED = "A @Transactional() service would not join a handler that calls it, and so commit in each attempt.";
 
 /** What the client's own transactions need of a database, whatever the ORM. */
 export type Transactions = Pick<Database<unknown>, "isPostgres" | "transaction" | "write">;
@@ -18,7 +17,6 @@ export type Transactions = Pick<Database<unknown>, "isPostgres" | "transaction" 
 /** The application's pool. No code that holds one of its connections waits for a transaction of this class. */
 export class Database<Tx> {
   readonly failover: Failover;
-  #isJoined = false;
 
   private constructor(
     readonly adapter: Adapter<Tx>,
@@ -63,14 +61,6 @@ export class Database<Tx> {
   /** Runs the work in a handler's transaction, which has the application's default isolation. */
   transactionForHandler(work: (tx: Tx) => Promise<void>, problems: Problems): Promise<unknown> {
     return outsideCall(() => this.adapter.transaction(work, undefined, (text) => problems.log("warn", text)));
-  }
-
-  /** Fails if a `@Transactional()` service would commit by itself, in each attempt of a handler that calls it. */
-  async requireJoined(): Promise<void> {
-    if (this.#isJoined) return;
-    const advice = await outsideCall(() => this.adapter.adviseJoin?.());
-    check(!advice, `${UNJOINED} ${advice} If a handler calls none, set its option \`allowNewTransactions\`.`);
-    this.#isJoined = true;
   }
 
   /** Commits the work in a new transaction, and returns its result. Throws a TallyError. */
