@@ -44,6 +44,10 @@ class GroupLag:
             max(self.age_ms, age_ms), self.messages + messages, self.group, self.topic, self.record_bytes + size
         )
 
+    def waiting(self, wait_ms: int) -> GroupLag:
+        """Return this lag with a time to drain that does not end before its retries are due."""
+        return replace(self, drain_ms=min(max(self.drain_ms, wait_ms), DRAIN_MS_MAX)) if self.drain_ms else self
+
 
 def unfinished_on(queue: QueueInfo, position: GroupQueueInfo | None) -> int:
     """Return how many of a queue's messages a group has not finished. Without a position, those are all."""

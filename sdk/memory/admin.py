@@ -87,6 +87,7 @@ from tallymq.txn.model.types import FilterSetter, QueueTarget, Reset, TopicPolic
 from tallymq.txn.queries import lookup, retention
 from tallymq.txn.queries import resets as reset_queries
 from tallymq.txn.queries.delayed import delayed_messages, with_size
+from tallymq.txn.queries.unfinished import unfinished as unfinished_of
 
 NEEDS_A_NODE = "It has only topics, groups, messages and transactions. Use a real node."
 REMOVED_AT_ONCE = 1_000
@@ -427,13 +428,16 @@ class Admin:
 
     def _lags(self, group: str) -> list[GroupLag]:
         lags: dict[str, GroupLag] = {}
+        waits_ms: dict[str, int] = {}
         now_ms = self._state.now_ms
         for info, position in self._positions(group):
             lag = lags.setdefault(info.topic, GroupLag(0, 0, group, info.topic))
             first = max(position.floor_offset, info.first_offset)
             if (visible_ms := lookup.visible_ms(self._view, info.topic_id, info.queue, first)) is not None:
                 lags[info.topic] = lag.plus(info, unfinished_on(info, position), now_ms - visible_ms)
-        return [self._drain.estimate(lag, now_ms) for lag in lags.values()]
+            if state := unfinished_of(self._view, group, info.topic, info.topic_id, info.queue):
+                waits_ms[info.topic] = max(waits_ms.get(info.topic, 0), state.waits_ms(now_ms))
+        return [self._drain.estimate(lag, now_ms).waiting(waits_ms.get(topic, 0)) for topic, lag in lags.items()]
 
     def _positions(self, group: str) -> Iterator[tuple[QueueInfo, GroupQueueInfo]]:
         """Yield a group's position on every queue of the topics that it reads."""

@@ -6,7 +6,7 @@ from tallymq.proto import admin_pb2
 from tallymq.service.core import leaderless
 from tallymq.service.fronts.http.console.visit import url
 from tests.console.scenes import add_user, enforcing, words
-from tests.console.tab import Tab, send
+from tests.console.tab import Tab, bury, send
 from tests.service.fronts.http.client import http_node
 from tests.support.service.metrics import shown_lags
 from tests.support.service.remote_shards import AWAY, MEMBERS, NAMES
@@ -91,3 +91,12 @@ async def test_every_page_names_a_shard_without_a_leader_and_shows_the_rest(tmp_
         ):
             text = words(await tab.text(address))
             assert (expected in text, false in text) == (True, False), text
+
+
+async def test_a_search_for_a_dead_letter_whose_message_was_purged_leads_to_its_trace(tab):
+    await send(tab.http, [{"key": "dead"}])
+    await bury(tab.http, 1)
+    await (await tab.form(url("topic/purge", name="orders", preview="yes"))).submit(confirm="orders")
+    trace = (await tab.send(f"GET {url('search', q='dead')}")).headers["Location"]
+    assert "Look at it" in await tab.text(trace)
+    assert "Nothing found" in await tab.text(url("search", q="other"))

@@ -60,6 +60,10 @@ def test_the_map_shows_flows_and_failures_and_its_switches_work(console, cluster
         expect(box(console, kind, name)).to_contain_text("Throttled to 1,500/s")
     console.click("Pause group billing")
     console.click("Pause deliveries")
+    console.page.set_viewport_size({"width": 1001, "height": 800})
+    is_cut = "each => each.scrollHeight > each.clientHeight + 1 || each.scrollWidth > each.clientWidth + 1"
+    assert not any(each.evaluate(is_cut) for each in console.main.locator(".box, .box .state").all())
+    console.check("map-with-several-states")
     console.click("Resume group billing")
     console.click("Resume deliveries")
     expect(console.page).to_have_url(re.compile("/console/map$"))
@@ -80,4 +84,5 @@ def test_the_overview_charts_the_traffic_and_reports_a_lost_node_without_a_reloa
     cluster.nodes[2].kill()
     expect(console.row("node-3")).to_contain_text("down", timeout=120_000)
     console.shows("node-3 does not answer: node-2 has no connection to it", "Start it, or see its log")
+    console.shows("acknowledged, without node-3")
     console.check("overview")

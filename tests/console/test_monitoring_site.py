@@ -38,7 +38,7 @@ async def test_a_user_who_may_not_describe_the_cluster_gets_none_of_its_figures(
         for address, secret in (("/", "Write latency"), ("/console/map", "salaries")):
             assert secret in await text_of(http, address, headers=root)
             page = await text_of(http, address, headers=ann)
-            assert "needs the permission to describe the cluster" in page
+            assert ("needs the permission to describe the cluster" in page) == (address != "/")
             assert secret not in page
 
 

@@ -128,3 +128,18 @@ def test_a_rejected_filter_stays_below_its_error_without_results(console, api, p
     for name, value in typed.items():
         expect(console.main.locator(f"[name={name}]:not([type=hidden])")).to_have_value(value)
     expect(console.main.locator("table, .empty")).to_have_count(0)
+
+
+def test_back_keeps_what_was_typed(console, api):
+    api.call("PUT /topics/typed")
+    api.call("PUT /groups/typed")
+    console.open("/console/group/reset?name=typed&topic=typed")
+    console.fill(to="time", time="2h ago")
+    console.click("Show the plan")
+    console.page.go_back()
+    assert console.page.locator("#field-time").input_value() == "2h ago"
+    console.open("/console/topic/publish?topic=typed")
+    console.fill(key="order-1")
+    console.click("Publish")
+    console.page.go_back()
+    assert console.page.locator("#field-key").input_value() == "order-1"

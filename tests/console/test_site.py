@@ -113,17 +113,19 @@ async def test_a_key_finds_the_messages_in_doubt_that_the_caller_may_read(tab, m
 
     async def found(**query):
         pages = await tab.walk(url("search", q="order-1", **query), r"transaction\?id=(\w+)", "Keep searching")
-        return sorted(each for page in pages for each in page)
+        # The messages of one transaction may lie on two pages.
+        return sorted({each for page in pages for each in page})
 
     search_briefly(monkeypatch)
     monkeypatch.setattr(key_search, "HALVES_MAX", 2)
     await tab.http.ok("PUT /v1/topics/salaries", json={"queue_count": 1})
-    orders = (await prepare("orders", "order-12", *["order-1"] * 52))["message_ids"][1:]
+    several = await prepare("orders", "order-12", *["order-1"] * 52)
+    orders = [several["id"]]
     salaries = [(await prepare("salaries", "order-1"))["id"] for _ in range(3)]
     await tab.http.ok(f"POST /v1/transactions/{(await prepare('orders', 'order-1'))['transaction_id']}/rollback")
     assert await found() == sorted(orders + salaries)
     assert await found(topic="salaries") == sorted(salaries)
-    whole = (await tab.send(f"GET {url('transaction', id=orders[-1])}")).headers["Location"]
+    whole = (await tab.send(f"GET {url('transaction', id=several['message_ids'][-1])}")).headers["Location"]
     assert "in doubt" in await tab.text(whole)
 
     key_id, secret = generate_key()

@@ -113,3 +113,11 @@ async def test_the_timeline_has_the_error_of_a_failed_delivery(tab):
     assert re.search(
         "Failed in billing.*Last error: no IBAN", words(await tab.text(url("transaction", id=prepared["id"])))
     )
+
+
+async def test_a_search_shows_a_transaction_over_several_topics_as_one_row_with_its_keys(tab, monkeypatch):
+    monkeypatch.setattr("tallymq.service.fronts.http.console.pages.search.SCAN_S", 10)
+    prepared = await prepare(tab.http, *((topic, key) for topic in TOPICS for key in ("shared", f"{topic}-key")))
+    page = await tab.text(url("search", q="shared"))
+    assert re.findall(r'transaction\?id=(\w+)"', page) == [prepared["id"]]
+    assert all(f"{topic}-key" in page for topic in TOPICS)

@@ -198,6 +198,15 @@ class Unfinished:
         error = next((each.reason for each in due if each.reason), "")
         return Overdue(min(times), error) if times else None
 
+    def waits_ms(self, now_ms: int) -> int:
+        """Return how long it is at least until every retry and postponed message is due: half of that time, or more."""
+        prefix = keys.WAITING + self._cursor_id
+        wait_ms = 0
+        # A range is read only forwards. Doubling the wait takes a few seeks, however many messages there are.
+        while later := self._draft.range(keys.due_before(prefix, now_ms + 2 * wait_ms), keys.end_of(prefix), 1, Mark):
+            wait_ms = keys.waiting_due_ms(later[0][0]) - now_ms
+        return wait_ms
+
     def _is_planned(self, in_flight: InFlightRange, now_ms: int) -> bool:
         """Return whether a range waits for a time that its handler has chosen."""
         if in_flight.is_postponed:

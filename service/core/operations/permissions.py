@@ -52,6 +52,18 @@ def route(authorizer: Authorizer, principal: Principal, topics: list[str]) -> No
         authorizer.authorize(principal, Action.DESCRIBE, Resource("topic", topic))
 
 
+def own_status(authorizer: Authorizer, principal: Principal) -> None:
+    """Require an identity, as for the cluster's status.
+
+    The console asks this to learn whether a browser must sign in, so the audit log records no denial of an anonymous
+    caller here.
+    """
+    caller = principal.for_status()
+    if not caller.name and not caller.credential and (denial := authorizer.denial(caller, Action.DISCOVER, CLUSTER)):
+        raise denial
+    authorizer.authorize(caller, Action.DISCOVER, CLUSTER)
+
+
 def own_quotas(authorizer: Authorizer, principal: Principal) -> None:
     """Require an identity."""
     authorizer.authorize(principal, Action.DISCOVER, Resource("user", principal.name))

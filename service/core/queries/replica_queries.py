@@ -281,6 +281,17 @@ async def groups_overdue(shard: Shard, topic: TopicInfo, queue: int, groups: lis
     return found
 
 
+async def group_wait_ms(shard: Shard, topic: TopicInfo, group: str) -> int:
+    """Return how long it is at least until a group's retries and postponed messages on a shard are all due."""
+    wait_ms = 0
+    slices = TimeSlices(SLICE_S)
+    for queue in _queues_on(shard, topic):
+        if state := unfinished(shard.view, group, topic.name, topic.topic_id, queue):
+            wait_ms = max(wait_ms, state.waits_ms(shard.clock_ms))
+        await slices.pause()
+    return wait_ms
+
+
 async def reset_plans(
     shard: Shard, group: str, topic: TopicInfo, queues: list[int], offset: int, time_ms: int
 ) -> list[QueuePlan]:
@@ -406,5 +417,6 @@ QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("forgotten_index", forgotten_index),
     ("access_revision", access_revision),
     ("read_topics", read_topics),
+    ("group_wait_ms", group_wait_ms),
 )
 """Each query with its wire name, which must never change."""

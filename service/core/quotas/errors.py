@@ -9,6 +9,7 @@ from tallymq.txn.metadata.tenant import is_tenant
 
 RETRY_MS = 1_000
 """For quotas other than rates, which do not tell when there will be capacity again."""
+_DELETE_OR_RAISE = "Delete one that is unused, or have the quota raised. `tallymq tenant usage` shows the quotas."
 _UNITS = {
     "messages_per_second": "messages/s",
     "bytes_per_second": "bytes/s",
@@ -31,9 +32,10 @@ class Rate(NamedTuple):
 def exceeded(subject: str, quota: str, limit: int, retry_after_ms: int = RETRY_MS, topic: str = "") -> Refused:
     """Return QUOTA_EXCEEDED. `quota` is a key of `_UNITS`, and `topic` is the one that must wait."""
     who = f"tenant {subject[:-1]}" if is_tenant(subject) else f"user {subject}"
-    return Refused(
-        Error.QUOTA_EXCEEDED, f"{who}: {limit:,} {_UNITS[quota]}", retry_after_ms=retry_after_ms, topic=topic
-    )
+    detail = f"{who}: {limit:,} {_UNITS[quota]}"
+    # Unlike the others, these are not freed by waiting.
+    hint = _DELETE_OR_RAISE if quota in ("topics", "groups") else ""
+    return Refused(Error.QUOTA_EXCEEDED, detail, hint=hint, retry_after_ms=retry_after_ms, topic=topic)
 
 
 def exceeded_rate(error: Refused) -> Rate | None:

@@ -80,6 +80,8 @@ class AuthStatus:
     caller: Principal
     grants: tuple[Grant, ...]
     administrators: list[str]
+    needs_identity: bool = False
+    """Whether the caller is anonymous, and gets no more than the status until it has a credential."""
 
 
 class AccessAdmin:
@@ -194,7 +196,8 @@ class AccessAdmin:
         policy = self._authorizer.policy
         users = policy.users if self._authorizer.allows(principal, Action.MANAGE_ACCESS, CLUSTER) else {}
         administrators = [name for name in users if policy.allows(name, Action.MANAGE_ACCESS, CLUSTER)]
-        return AuthStatus(policy.mode, principal, policy.grants(principal.name), administrators)
+        needs_identity = not principal.name and self._authorizer.needs_identity(principal)
+        return AuthStatus(policy.mode, principal, policy.grants(principal.name), administrators, needs_identity)
 
     async def get_permission(self, principal: Principal, wanted: Grant, name: str = "") -> tuple[bool, AuthMode]:
         """Return whether the grants of `name`, or else the caller's, include `wanted`, and the mode."""

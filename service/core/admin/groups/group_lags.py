@@ -20,7 +20,13 @@ from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup, Unpr
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.queries.replica_queries import group_lags, group_watermarks, shards_of, topic_queues
+from tallymq.service.core.queries.replica_queries import (
+    group_lags,
+    group_wait_ms,
+    group_watermarks,
+    shards_of,
+    topic_queues,
+)
 from tallymq.service.observability.logs import LogThrottle
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.model.answers import GroupQueueInfo, QueueInfo, TopicInfo
@@ -160,7 +166,7 @@ class GroupLags:
                         lags[group] = lags[group].plus(infos[queue], lag.messages, clock_ms - lag.visible_ms)
                     await overdue.read_queue(shard, topic, queue, found)
         await self._note_progress(lags.values(), infos.values())
-        return self._with_trends(lags.values(), is_complete=self._skipped == skipped)
+        return await self._with_trends(lags.values(), is_complete=self._skipped == skipped)
 
     async def _queues_of(self, topic: TopicInfo) -> dict[int, QueueInfo]:
         found: dict[int, QueueInfo] = {}
@@ -184,12 +190,23 @@ class GroupLags:
                 shard, watermarks = cluster.shard_of_queue(topic, info.queue), {group: position.floor_offset}
                 for lag in (await cluster.query_time_sliced(group_lags, shard, topic, info.queue, watermarks)).values():
                     lags[info.topic] = lags[info.topic].plus(info, messages, shard.clock_ms - lag.visible_ms)
-        return self._with_trends(lags.values(), is_complete=is_complete and self._skipped == skipped)
+        return await self._with_trends(lags.values(), is_complete=is_complete and self._skipped == skipped)
 
-    def _with_trends(self, lags: Iterable[GroupLag], *, is_complete: bool) -> list[GroupLag]:
+    async def _with_trends(self, lags: Iterable[GroupLag], *, is_complete: bool) -> list[GroupLag]:
         """Add the time to drain, unless queues were left out, which would look like progress."""
         now_ms = self._cluster.metadata.clock_ms
-        return [self._drain.estimate(lag, now_ms) if is_complete else lag for lag in lags]
+        if not is_complete:
+            return [*lags]
+        return [await self._after_waits(self._drain.estimate(lag, now_ms)) for lag in lags]
+
+    async def _after_waits(self, lag: GroupLag) -> GroupLag:
+        """Correct the time to drain of a shrinking lag: no consumer can finish a retry before it is due."""
+        topic = self._cluster.find_topic(lag.topic)
+        if not lag.drain_ms or topic is None:
+            return lag
+        # A shard that does not answer leaves the estimate as it is.
+        waits, _ = await self._cluster.query_each(group_wait_ms, shards_of(self._cluster, topic), topic, lag.group)
+        return lag.waiting(max(waits.values(), default=0))
 
     @contextmanager
     def _skip_on_error(self, topic: TopicInfo, queue: int) -> Iterator[None]:

@@ -72,7 +72,9 @@ def timeline(transaction: Transaction, delivery: MessageDelivery | None) -> Iter
     prepared_by = f"instance {half.instance:016x}, group {half.producer_group}{principal}"
     yield Event(EventKind.PREPARED, half.prepared_ms, prepared_by, _prepared_text(transaction))
     if half.checks:
-        text = f"{half.unanswered} since the last answer" if half.unanswered else ""
+        # An answer that decides leaves the count as it is.
+        is_answered = transaction.decision is not None and transaction.decision.decided_by.startswith("check")
+        text = f"{half.unanswered} since the last answer" if half.unanswered and not is_answered else ""
         yield Event(EventKind.CHECKED, half.first_check_ms, half.asked, text, half.checks, half.last_check_ms)
     # A participant counts the answers of its coordinator's shard, which say nothing about the producer.
     if half.unknown and half.coordinator is None:

@@ -62,6 +62,12 @@ class Vertex:
         return next((tone for tone in _TONES if any(each.tone == tone for each in self.conditions)), "")
 
     @property
+    def states(self) -> list[str]:
+        """What its box says about it."""
+        downstream = [f"Downstream of {self.cause.name}"] if self.cause else []
+        return [each.text for each in self.conditions] + downstream or ["Flowing" if self.rate else "Idle"]
+
+    @property
     def spreads(self) -> bool:
         """Whether it holds up what is downstream."""
         return any(each.spreads for each in self.conditions)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Mapping, Sequence
 from statistics import fmean
 from typing import NamedTuple
@@ -10,8 +11,13 @@ from tallymq.service.fronts.http.console.dependencies import Vertex, rank_of
 
 GROUPS_MAX = 8
 """Groups drawn on each side of a topic."""
-BOX_HEIGHT, BOX_GAP = 108, 12
-"""In pixels, as in monitoring.css."""
+BOX_HEIGHT = 108
+LINE_HEIGHT = 16
+BOX_GAP = 12
+"""In pixels, as in monitoring.css. A box is higher by a line for each line of its states after the first."""
+LINES_MAX = 8
+LINE_CHARACTERS = 18
+"""What a line holds in the narrowest box."""
 
 
 class Edge(NamedTuple):
@@ -33,6 +39,8 @@ class Diagram(NamedTuple):
     height: int
     omitted: int
     """Groups beyond `GROUPS_MAX`."""
+    lines: int
+    """How many lines each box has for its states."""
 
 
 def diagrams(topics: Sequence[Vertex], part: str = "") -> list[Diagram]:
@@ -64,15 +72,22 @@ def _diagram(topics: list[Vertex], groups: set[Vertex]) -> Diagram:
 
     ordered = sorted(groups, key=place)
     producers, consumers = ([each for each in ordered if each.kind == kind] for kind in ("producer", "consumer"))
-    pitch, rows = BOX_HEIGHT + BOX_GAP, max(len(producers), len(topics), len(consumers))
+    lines = min(max(map(_lines_of, [*topics, *groups])), LINES_MAX)
+    box_height = BOX_HEIGHT + (lines - 1) * LINE_HEIGHT
+    pitch = box_height + BOX_GAP
+    rows = max(len(producers), len(topics), len(consumers))
     middles = {
-        vertex: round((at + (rows - len(column)) / 2) * pitch + BOX_HEIGHT / 2)
+        vertex: round((at + (rows - len(column)) / 2) * pitch + box_height / 2)
         for column in (producers, topics, consumers)
         for at, vertex in enumerate(column)
     }
     omitted = {group for topic in topics for group in (*topic.sources, *topic.targets)} - groups
     edges = _edges(producers, topics, middles), _edges(topics, consumers, middles)
-    return Diagram((producers, topics, consumers), edges, rows * pitch - BOX_GAP, len(omitted))
+    return Diagram((producers, topics, consumers), edges, rows * pitch - BOX_GAP, len(omitted), lines)
+
+
+def _lines_of(vertex: Vertex) -> int:
+    return sum(len(textwrap.wrap(state, LINE_CHARACTERS)) for state in vertex.states)
 
 
 def _edges(sources: list[Vertex], targets: list[Vertex], middles: Mapping[Vertex, int]) -> list[Edge]:

@@ -9,6 +9,7 @@ from typing import Any
 
 from tallymq._base.formats import counted, duration_text, plain_text, show_rate, size_text
 from tallymq.service.fronts.http.console.charts import milliseconds, short
+from tallymq.txn.consumption.retry import RETRY_REASON_CHARACTERS_MAX
 
 _YEAR_9999_MS = 253_402_300_799_000
 
@@ -49,11 +50,18 @@ def plain(value: str | bytes) -> str:
     return plain_text(value.decode(errors="backslashreplace") if isinstance(value, bytes) else value)
 
 
+def error_text(error: str) -> str:
+    """Return a handler's error with its line breaks, and with a mark if the broker has kept only its start."""
+    mark = "…" if len(error) == RETRY_REASON_CHARACTERS_MAX else ""
+    return "\n".join(map(plain_text, error.replace("\r\n", "\n").split("\n"))) + mark
+
+
 FILTERS: dict[str, Callable[..., Any]] = {
     "age": age_text,
     "counted": counted,
     "duration": duration_text,
     "elapsed": elapsed_text,
+    "error": error_text,
     "milliseconds": milliseconds,
     "number": "{:,}".format,
     "plain": plain,

@@ -109,8 +109,7 @@ class Site:
             if refused.name != Error.UNAUTHENTICATED:
                 raise
             self._sessions.close(token)
-            message = "Your session has ended. Sign in again." if token else ""
-            return exchange.redirect(Done(url("login", next=request.rel_url.raw_path_qs), message), session="")
+            return exchange.redirect(self._to_login(exchange, route, had_session=bool(token)), session="")
         exchange.has_session = bool(credential)
         if route is None:
             raise Refused(Error.UNKNOWN_PATH, message="The console has no such page.", hint="Choose one from the menu.")
@@ -120,6 +119,15 @@ class Site:
                 raise MethodNotAllowed(["GET"])
             return await _show(route, visit, exchange)
         return await self._act(route, visit, exchange)
+
+    def _to_login(self, exchange: _Exchange, route: Page | Action | None, *, had_session: bool) -> Done:
+        if not exchange.is_post:
+            message = "Your session has ended. Sign in again." if had_session else ""
+            return Done(url("login", next=exchange.request.rel_url.raw_path_qs), message, "warn")
+        # A form's address means nothing without its fields, and those may hold a message's body.
+        target = self._origin(exchange) or url(route.section if route else "")
+        message = "Nothing was changed, because you are no longer signed in. Sign in, and repeat the action."
+        return Done(url("login", next=target), message, "warn")
 
     async def _act(self, action: Action, visit: Visit, exchange: _Exchange) -> web.Response:
         back, failure = self._origin(exchange), None
@@ -183,10 +191,11 @@ async def _identify(core: Core, exchange: _Exchange, headers: Sequence[str], *, 
     if signs_in and principal.credential in ("", "certificate"):
         message = "This is neither an access key nor a token of the cluster's issuer."
         raise Refused(Error.UNAUTHENTICATED, message=message, hint="Paste the whole key, in the form `ID:SECRET`.")
-    if principal.is_public and not principal.name:
-        # Such a caller may get the status below, and yet nothing that a page shows.
-        await core.broker.route(principal)
-    return Visit(core, await core.forwarding.call(AccessAdmin.get_auth_status, principal), exchange.arguments)
+    status = await core.forwarding.call(AccessAdmin.get_auth_status, principal)
+    if status.needs_identity:
+        # Such a caller may get the status, and yet nothing that a page shows.
+        raise Refused(Error.UNAUTHENTICATED)
+    return Visit(core, status, exchange.arguments)
 
 
 async def _show(page: Page, visit: Visit, exchange: _Exchange) -> web.Response:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2, relay_pb2
@@ -317,6 +319,25 @@ async def test_a_returning_producer_resets_the_check_backoff(instant_eager: Runn
     await until(lambda: recorded(node)[-1].checks[0].asked)
     assert recorded(node)[-1].checks[0].next_check_ms - later_ms <= 5_000
     await silent.leave()
+
+
+async def test_a_check_whose_answer_has_decided_is_not_called_unanswered(instant_eager: Running) -> None:
+    node = instant_eager
+
+    async def timeline():
+        return {event.kind: event for event in await events(node, id_of(0))}
+
+    await node.create_topic(queue_count=1)
+    producer = await Producer(node, instance=7).start()
+    await prepare(node, "a")
+    check = await producer.check()
+    await moved(node, at_least=1)
+    await producer.answer(check, commit=b"\1")
+    async with asyncio.timeout(60):
+        while E.TRANSACTION_EVENT_KIND_DECIDED not in (found := await timeline()):
+            pass
+    assert found[E.TRANSACTION_EVENT_KIND_CHECKED].text == ""
+    await producer.leave()
 
 
 async def test_the_timeline_tells_who_did_what(instant_eager: Running) -> None:

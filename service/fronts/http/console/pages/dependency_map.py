@@ -42,7 +42,7 @@ async def _list(visit: Visit) -> tuple[list[TopicInfo], dict[str, tuple[GroupOpt
 
 async def _show(visit: Visit) -> View:
     if not visit.may("describe"):
-        return View("no_cluster_access.html", {"title": "Dependency map"})
+        return View("no_cluster_access.html", {})
     first, nodes = visit.number("first"), await survey(visit)
     rates, (listed, options) = await get_rates(visit, nodes), await _list(visit)
     # With thousands of flows this takes too long for the event loop.

@@ -189,7 +189,9 @@ async def _ask_publish(visit: Visit) -> Prompt:
 async def _publish(visit: Visit) -> Done:
     # Browsers send each line break as CR LF.
     body = visit.arguments.get("body", "").replace("\r\n", "\n").encode()
-    message = Message(visit.text("topic"), body, visit.text("key"), visit.text("tag"), _headers(visit.text("headers")))
+    # Outer spaces belong to a key.
+    key = visit.arguments.get("key", "")
+    message = Message(visit.text("topic"), body, key, visit.text("tag"), _headers(visit.text("headers")))
     sent = await visit.core.simple.send(visit.principal, [message], request_id=visit.text("request_id"))
     identifier = sent.message_ids[0]
     may_read = visit.may("browse", "topic", message.topic)

@@ -7,15 +7,17 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from tallymq._shared.cluster.health import Finding, examine
+from tallymq._shared.cluster.health import GROUP_BEHIND_MS_MAX, Finding, examine
 from tallymq._shared.cluster.stalls import stalled_groups
+from tallymq._shared.cluster.survey import Survey
+from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.admin.cluster.monitoring import INTERVAL_MS, Sample
 from tallymq.service.fronts.http.console import charts
 from tallymq.service.fronts.http.console.activity import History, get_history, get_rates
 from tallymq.service.fronts.http.console.formats import age_text, now_ms
 from tallymq.service.fronts.http.console.pages.cluster import node_states
 from tallymq.service.fronts.http.console.survey import survey
-from tallymq.service.fronts.http.console.visit import Page, View, Visit, invalid, url
+from tallymq.service.fronts.http.console.visit import Done, Page, View, Visit, invalid, url
 
 SPANS_MINUTES = (5, 15, 60)
 FINDINGS_MAX = 6
@@ -105,9 +107,21 @@ def _address(finding: Finding) -> str:
     return url({"access": "users", "load": "map"}.get(finding.check, "cluster"))
 
 
-async def _overview(visit: Visit) -> View:
+def _stalled(nodes: Survey) -> set[str]:
+    """Return the groups that make no progress: with consumers, without any, or far behind. The map marks them too."""
+    leader = nodes.leader(0)
+    report = leader[0].report if leader else pb.NodeReport()
+    behind = [lag for lag in report.group_lags if lag.overdue_ms > GROUP_BEHIND_MS_MAX]
+    return (
+        {each.group for each in stalled_groups(nodes)}
+        | {each.group for each in report.idle_consumers}
+        | {lag.group for lag in behind}
+    )
+
+
+async def _overview(visit: Visit) -> View | Done:
     if not visit.may("describe"):
-        return View("no_cluster_access.html", {"title": "Overview"})
+        return Done(url("topics"))
     if (minutes := visit.number("minutes")) not in (0, *SPANS_MINUTES):
         raise invalid(f"Minutes: choose one of {', '.join(map(str, SPANS_MINUTES))}.")
     newest, nodes = (now_ms() - SETTLE_MS) // INTERVAL_MS, await survey(visit)
@@ -125,7 +139,7 @@ async def _overview(visit: Visit) -> View:
         "dead_letters": +dead_letters,
         "lags": leader[0].report.group_lags if leader else (),
         "overdue_ms": max((lag.overdue_ms for lag in leader[0].report.group_lags), default=0) if leader else 0,
-        "stalled": len(stalled_groups(nodes)),
+        "stalled": sorted(_stalled(nodes)),
         "window": await asyncio.to_thread(window_of, history, newest, minutes),
         "spans": SPANS_MINUTES,
     }

@@ -48,10 +48,11 @@ def _text(name: str, number: int) -> str:
     return size_text(number) if "bytes" in name else f"{number:,}"
 
 
-def usage_of(account: pb.Account) -> list[Usage]:
-    """Return an account's usage and limit for each of `QUOTAS`."""
+def usage_of(account: pb.Account, names: Iterable[str] = QUOTAS) -> list[Usage]:
+    """Return an account's usage and limit for some of `QUOTAS`."""
     found = []
-    for name, label in QUOTAS.items():
+    for name in names:
+        label = QUOTAS[name]
         used, limit = getattr(account.usage, name), getattr(account.quotas, name)
         found.append(Usage(label, _text(name, used), _text(name, limit) if limit else "", limit and used / limit))
     return found
@@ -66,7 +67,7 @@ def _settings(now: pb.Quotas, names: Iterable[str] = QUOTAS) -> list[Setting]:
     return [*map(setting, names)]
 
 
-def _names_for(kind: str, name: str = "") -> list[str]:
+def names_for(kind: str, name: str = "") -> list[str]:
     """Return the quotas that a tenant or user can have. Without a name, return those of its defaults."""
     if kind == "tenant":
         return [*QUOTAS]
@@ -105,7 +106,7 @@ async def _defaults(kind: str, visit: Visit) -> pb.Quotas:
 
 
 async def _defaults_form(kind: str, back: str, visit: Visit) -> SettingsForm:
-    settings = _settings(await _defaults(kind, visit), _names_for(kind))
+    settings = _settings(await _defaults(kind, visit), names_for(kind))
     return SettingsForm(visit, f"Quotas of new {kind}s", url(back), settings)
 
 
@@ -157,7 +158,7 @@ async def _account(kind: str, visit: Visit) -> pb.Account:
 
 
 def _change_form(kind: str, visit: Visit, account: pb.Account) -> SettingsForm:
-    settings = _settings(account.quotas, _names_for(kind, account.name))
+    settings = _settings(account.quotas, names_for(kind, account.name))
     return SettingsForm(visit, f"Quotas of {account.name}", url(kind, name=account.name), settings)
 
 

@@ -7,19 +7,27 @@ import re
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
+from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
+from google.protobuf.message import Message as Protobuf
+
+from tallymq._shared.message_search.search import Query, Search
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
+from tallymq.proto.broker_logic.model import Transaction
 from tallymq.service.core.admin.transactions.handlers import TransactionAdmin, TransactionFilter
-from tallymq.service.core.errors import Error, ignoring
-from tallymq.service.fronts.http.console.pages.transactions import Row, rows_of
+from tallymq.service.core.errors import Error, Refused, ignoring
+from tallymq.service.fronts.http.console.pages.transactions import Row, whole_transactions
 from tallymq.service.fronts.http.console.survey import is_leaderless
 from tallymq.service.fronts.http.console.visit import ROWS, Done, Page, View, Visit, url
 from tallymq.service.fronts.http.deliveries import Listed, listed
 
 SCAN_S, LATER_SCAN_S = 0.6, 5.0
 """After this time no further call is started for the first page, or for one that the user asks for to go on."""
+TRACE_S = 2.0
+"""The same for the trace that follows a search which has found nothing."""
 FOUND_BYTES_MAX = 8 << 20
 
 _ID = re.compile(r"[0-9A-Fa-f]{32}")
@@ -46,8 +54,32 @@ async def _search(visit: Visit) -> View | Done:
         _scan(visit, until_s) if visit.text("at") or not goes_on else asyncio.sleep(0, _Visible([], {}, set())),
     )
     more = url("search", q=key, **visit.kept("topic", "since"), **place, after=after.hex()) if place or after else ""
+    if not (more or doubts or found or goes_on) and await _is_traced(visit, key):
+        message = "The search has found no visible message, so this is the trace."
+        return Done(url("trace", q=key, **visit.kept("topic", "since")), message, "warn")
     shown = {"doubts": doubts, "messages": found, "missing": {*missing, *skipped}, "more": more, "at": place.get("at")}
     return View("search.html", {"key": key, "is_id": is_id, "goes_on": goes_on, **shown})
+
+
+async def run_trace(visit: Visit, query: Query) -> Search:
+    """Return the finished search of a trace."""
+
+    async def call(request: Protobuf, _: object) -> object:
+        return await visit.admin.answer(type(request).__name__.removesuffix("Request"), request, visit.principal)
+
+    search = Search(call, Refused, replace(query, is_leaderless=partial(is_leaderless, visit)))
+    await search.run()
+    return search
+
+
+async def _is_traced(visit: Visit, key: str) -> bool:
+    """Return whether a trace finds what the scans cannot, such as a dead letter whose message was purged."""
+    # Each topic that the caller may not read would leave a denial in the audit log.
+    if not visit.may("browse", "topic", visit.text("topic")):
+        return False
+    since_ms = visit.parsed("since", parsing.moment, 0)
+    query = Query(key, visit.text("topic"), since_ms=since_ms, limit=1, duration_s_max=TRACE_S)
+    return bool((await run_trace(visit, query)).messages)
 
 
 class _Doubts(NamedTuple):
@@ -64,15 +96,15 @@ class _Visible(NamedTuple):
 
 
 async def _scan_in_doubt(visit: Visit, until_s: float) -> _Doubts:
-    wanted = TransactionFilter(key=key_of(visit), topic=visit.text("topic"))
-    found, after = list[Row](), visit.parsed("after", parsing.place, b"")
+    wanted = TransactionFilter(key=key_of(visit), topic=visit.text("topic"), with_contents=True)
+    found, after = list[Transaction](), visit.parsed("after", parsing.place, b"")
     while True:
         call = visit.core.forwarding.call
         page = await call(TransactionAdmin.list_transactions, visit.principal, wanted, after, ROWS - len(found))
-        found += rows_of(page.transactions)
+        found += page.transactions
         after = page.next
         if not after or len(found) == ROWS or time.monotonic() > until_s:
-            return _Doubts(found, after, page.missing_shards)
+            return _Doubts(await whole_transactions(visit, found), after, page.missing_shards)
 
 
 async def _page_of(visit: Visit, identifier: bytes) -> str:

@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import re
-from functools import partial
-
-from google.protobuf.message import Message as Protobuf
 
 from tallymq._shared.message_search.advice import steps_for, trace_step
-from tallymq._shared.message_search.search import END, Position, Query, Search, position_of
+from tallymq._shared.message_search.search import END, Position, Query, position_of
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.trace import Trace, check_trace
-from tallymq.service.core.errors import Refused
-from tallymq.service.fronts.http.console.pages.search import key_of
-from tallymq.service.fronts.http.console.survey import is_leaderless
+from tallymq.service.fronts.http.console.pages.search import key_of, run_trace
 from tallymq.service.fronts.http.console.visit import Page, View, Visit, invalid, url
 
 SEARCH_S = 8.0
@@ -31,22 +26,8 @@ async def _trace(visit: Visit) -> View:
     check_trace(Trace(key, topic, since_time_ms=since_ms, until_time_ms=until_ms))
     if 0 < until_ms < since_ms:
         raise invalid("The period ends before it begins.")
-
-    async def call(request: Protobuf, _: object) -> object:
-        return await visit.admin.answer(type(request).__name__.removesuffix("Request"), request, visit.principal)
-
-    query = Query(
-        key,
-        topic,
-        "",
-        since_ms,
-        until_ms,
-        duration_s_max=SEARCH_S,
-        before=_before(visit),
-        is_leaderless=partial(is_leaderless, visit),
-    )
-    search = Search(call, Refused, query)
-    await search.run()
+    query = Query(key, topic, "", since_ms, until_ms, duration_s_max=SEARCH_S, before=_before(visit))
+    search = await run_trace(visit, query)
     reason = "The command line has no time limit, and can also read the sender's outbox and the receiver's inbox."
     steps = [*steps_for(search, {}), trace_step(reason, key, "--from", "SENDER_URL", "--inbox", "RECEIVER_URL")]
     older, filters = search.older, visit.kept(*_FILTERS) | {"q": key}

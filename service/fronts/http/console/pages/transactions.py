@@ -97,7 +97,17 @@ async def _get(visit: Visit, transaction_id: bytes) -> _Found:
 
 async def _find(visit: Visit) -> _Found:
     """Return the message that the argument `id` names or, while that is in doubt, the transaction that decides it."""
-    found = await _get(visit, visit.parsed("id", parsing.identity, b""))
+    return await _deciding(visit, await _get(visit, visit.parsed("id", parsing.identity, b"")))
+
+
+async def whole_transactions(visit: Visit, messages: Iterable[Transaction]) -> list[Row]:
+    """Return one row for each transaction that some of these messages in doubt belong to."""
+    parts = {each.deciding_id: _Found(each, []) for each in messages}
+    found = await asyncio.gather(*(_deciding(visit, each) for each in parts.values()))
+    return rows_of(each.stored for each in found)
+
+
+async def _deciding(visit: Visit, found: _Found) -> _Found:
     if not found.is_in_doubt or found.stored.decides_itself:
         return found
     try:

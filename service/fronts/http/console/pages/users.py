@@ -13,8 +13,10 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX
 from tallymq.proto.parsing import duration
+from tallymq.service.core.access.policy import tenant_of
+from tallymq.service.core.errors import Error, ignoring
 from tallymq.service.fronts.http.console.listing import named_page
-from tallymq.service.fronts.http.console.pages.quotas import usage_of
+from tallymq.service.fronts.http.console.pages.quotas import names_for, usage_of
 from tallymq.service.fronts.http.console.visit import (
     Action,
     Done,
@@ -60,7 +62,7 @@ async def _get(visit: Visit) -> pb.User:
 async def _show(visit: Visit) -> View:
     user = await _get(visit)
     account = (await visit.admin.get_user_quotas(pb.GetUserQuotasRequest(name=user.name), visit.principal)).user
-    return View("user.html", {"user": user, "usage": usage_of(account)})
+    return View("user.html", {"user": user, "usage": usage_of(account, names_for("user", user.name))})
 
 
 def _address(visit: Visit) -> str:
@@ -85,16 +87,28 @@ async def _ask_add_key(visit: Visit) -> Prompt | Done:
     )
 
 
+async def _missing_tenant(visit: Visit, user: str) -> str:
+    """Return the tenant that a user's name begins with, if there is no such tenant, and otherwise ""."""
+    tenant = tenant_of(user)
+    if not tenant or not visit.may("describe", "tenant", tenant):
+        return ""
+    with ignoring(Error.UNKNOWN_TENANT):
+        await visit.admin.get_tenant(pb.GetTenantRequest(name=tenant), visit.principal)
+        return ""
+    return tenant
+
+
 async def _make_key(is_new_user: bool, visit: Visit) -> View:
     name, (key_id, secret) = visit.text("name"), generate_key()
     fields = {"name": name, "key_id": key_id, "secret_sha256": digest_of(secret).hex()}
     after_ms = visit.parsed("expires_after", duration, None)
     expires_ms = 0 if after_ms is None else min(visit.core.forwarding.directory.clock_ms() + after_ms, TIME_MS_MAX)
+    missing_tenant = await _missing_tenant(visit, name) if is_new_user else ""
     if is_new_user:
         await visit.admin.create_user(pb.CreateUserRequest(expires_time_ms=expires_ms, **fields), visit.principal)
     else:
         await visit.admin.add_user_key(pb.AddUserKeyRequest(expires_time_ms=expires_ms, **fields), visit.principal)
-    return View("new_key.html", {"name": name, "key": f"{key_id}:{secret}"})
+    return View("new_key.html", {"name": name, "key": f"{key_id}:{secret}", "missing_tenant": missing_tenant})
 
 
 async def _ask_delete_key(visit: Visit) -> Prompt | Done:
@@ -129,7 +143,7 @@ async def _ask_grant(visit: Visit) -> Prompt:
         Field("kind", "On", choices=kinds),
         Field(
             "pattern",
-            "Name",
+            "Name or pattern",
             help="Such as orders, orders.* or, for MQTT, devices/${client_id}/#. Empty for the cluster.",
         ),
     )
@@ -138,6 +152,8 @@ async def _ask_grant(visit: Visit) -> Prompt:
 
 async def _add_grant(visit: Visit) -> Done:
     name, grant = visit.text("name"), _grant(visit)
+    if not grant.pattern and grant.kind != "cluster":
+        raise invalid("Name or pattern: fill it in. Only a grant on the cluster takes none.")
     if grant.pattern and (futile := futile_grant(name, grant.kind, grant.pattern)):
         raise invalid(futile)
     status = await visit.admin.get_auth_status(pb.GetAuthStatusRequest(), visit.principal)
@@ -182,8 +198,11 @@ async def _suspend(visit: Visit) -> Done:
     return Done(_address(visit), "The user is suspended.")
 
 
-async def _ask_resume(visit: Visit) -> Prompt:
-    name = (await _get(visit)).name
+async def _ask_resume(visit: Visit) -> Prompt | Done:
+    user = await _get(visit)
+    name = user.name
+    if not user.suspended_time_ms:
+        return Done(_address(visit), f"Nothing was changed: {name} is not suspended.", "warn")
     plan = [f"The keys and grants of {name} work again, and its webhooks and mirrors continue."]
     return Prompt(f"Resume {name}", "Resume", _address(visit), plan, hidden={"name": name})
 
