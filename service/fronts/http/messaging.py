@@ -273,7 +273,8 @@ async def _checks(call: Call) -> ChecksReply:
 def check_to_json(check: TransactionCheck) -> Check:
     """Return the JSON form of a check."""
     found = [messages.to_json(each, CheckedMessage) for each in check.messages]
-    return Check(**dict[str, Any](msgspec.structs.asdict(check), messages=found))
+    fields = {name: getattr(check, name) for name in Check.__struct_fields__}
+    return Check(**dict[str, Any](fields, messages=found))
 
 
 async def _lease(call: Call, max_messages: int, max_per_key: int = 1) -> list[Received]:
