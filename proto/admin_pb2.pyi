@@ -1583,7 +1583,7 @@ class CloseConnectionsReply(_message.Message):
     def __init__(self, count: _Optional[int] = ..., missing_servers: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TopicSpace(_message.Message):
-    __slots__ = ("topic", "size_bytes", "retention_ms", "delayed", "in_doubt", "slowest_group", "unfinished")
+    __slots__ = ("topic", "size_bytes", "retention_ms", "delayed", "in_doubt", "slowest_group", "unfinished", "dead_letter_group", "dead_letters", "dead_letter_bytes", "outside_queues_bytes")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1591,6 +1591,10 @@ class TopicSpace(_message.Message):
     IN_DOUBT_FIELD_NUMBER: _ClassVar[int]
     SLOWEST_GROUP_FIELD_NUMBER: _ClassVar[int]
     UNFINISHED_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTER_BYTES_FIELD_NUMBER: _ClassVar[int]
+    OUTSIDE_QUEUES_BYTES_FIELD_NUMBER: _ClassVar[int]
     topic: str
     size_bytes: int
     retention_ms: int
@@ -1598,7 +1602,11 @@ class TopicSpace(_message.Message):
     in_doubt: int
     slowest_group: str
     unfinished: int
-    def __init__(self, topic: _Optional[str] = ..., size_bytes: _Optional[int] = ..., retention_ms: _Optional[int] = ..., delayed: _Optional[int] = ..., in_doubt: _Optional[int] = ..., slowest_group: _Optional[str] = ..., unfinished: _Optional[int] = ...) -> None: ...
+    dead_letter_group: str
+    dead_letters: int
+    dead_letter_bytes: int
+    outside_queues_bytes: int
+    def __init__(self, topic: _Optional[str] = ..., size_bytes: _Optional[int] = ..., retention_ms: _Optional[int] = ..., delayed: _Optional[int] = ..., in_doubt: _Optional[int] = ..., slowest_group: _Optional[str] = ..., unfinished: _Optional[int] = ..., dead_letter_group: _Optional[str] = ..., dead_letters: _Optional[int] = ..., dead_letter_bytes: _Optional[int] = ..., outside_queues_bytes: _Optional[int] = ...) -> None: ...
 
 class EraseDeletedRequest(_message.Message):
     __slots__ = ("erasure_id",)

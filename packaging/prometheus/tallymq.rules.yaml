@@ -164,8 +164,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space."
           description: >-
-            That is less than twice `free_bytes_min`, below which the node rejects writes. Free disk space, or give it
-            a larger disk.
+            That is less than twice `free_bytes_min`, below which the node rejects writes. `tallymq cluster health` says
+            what takes the space, and which command frees it. Or give the node a larger disk.
+      # Only a shard's leader reports this, and a new leader only after its first scan.
+      - alert: TallyMQRetentionHeldBack
+        expr: max by (job, shard) (max_over_time(tallymq_retention_held_messages[5m])) > 0
+        for: 15m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Shard {{ $labels.shard }} keeps messages beyond their retention, so its disks may fill."
+          description: >-
+            A group has not finished them, or their topic has no group and nobody has read them. `tallymq group list`
+            shows the groups that lag, and `tallymq cluster health` names the topics without a receiver.
+            docs/runbooks/full-disk.md has the command that frees each.
       - alert: TallyMQMemoryAlarm
         expr: tallymq_memory_alarm > 0
         for: 1m

@@ -603,7 +603,7 @@ def test_a_small_topic_is_not_blamed_for_a_full_disk() -> None:
     whole = well()
     report = whole.answers[1].report
     report.MergeFrom(admin.NodeReport(free_bytes=600 << 20, free_bytes_min=512 << 20))
-    assert "purge or delete a topic" in examine(whole, {}, NOW_MS).findings[0].action, (
+    assert "have an administrator run" in examine(whole, {}, NOW_MS).findings[0].action, (
         "a caller without a grant sees no topics"
     )
     report.MergeFrom(admin.NodeReport(log_bytes=4 << 20, state_bytes=35 << 20))

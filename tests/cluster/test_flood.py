@@ -1,6 +1,7 @@
 """Follows docs/runbooks/full-disk.md on nodes with small disks."""
 
 import os
+import re
 import shutil
 from contextlib import ExitStack
 
@@ -70,6 +71,35 @@ def test_deleting_a_flood_behind_older_messages_lets_writes_resume(cluster, othe
     orders = cli.run("message tail orders -n 1000")
     assert [each["offset"] for each in orders] == [*range(len(orders))]
     assert orders[-1]["body"] == "last"
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("node_count", [1])
+@pytest.mark.parametrize("is_purged", [False, True], ids=["with their messages", "after a purge"])
+def test_the_advice_of_health_frees_a_disk_full_of_dead_letters(cluster, is_purged):
+    (node,) = cluster.nodes
+    cli = Cli(cluster.addresses)
+    cli.run("topic create junk --queues 1")
+    body = os.urandom(MIB)
+    with Tally(cluster.url, timeout_s=60) as tally:
+        while shutil.disk_usage(node.data).free > 130 * MIB:
+            tally.publish("junk", body)
+            for message in tally.receive("junk", group="billing", limit=1):
+                message.reject("unwanted")
+    if is_purged:
+        cli.run("topic purge junk --yes")
+    (node.data / "other-file").write_bytes(bytes(max(shutil.disk_usage(node.data).free - 90 * MIB, 0)))
+
+    def advised(health):
+        actions = [each["action"] for each in health["findings"] if "refuses writes" in each["message"]]
+        return re.findall(r"`tallymq (.+?)`", " ".join(actions))
+
+    commands = ["dead-letter delete billing junk", *([] if is_purged else ["topic purge junk"])]
+    cli.repeat("cluster health", until=lambda _, health: advised(health) == commands)
+    for command in commands:
+        cli.run(f"{command} --yes")
+    wait_for("the space", lambda: node.gauge("tallymq_log_bytes") < 40 * MIB, 120)
+    cli.run("message publish junk last")
 
 
 @pytest.mark.long

@@ -9045,9 +9045,18 @@ type TopicSpace struct {
 	// The group that holds the most messages; empty = no group holds any. [text, 0 to 512 bytes]
 	SlowestGroup string `protobuf:"bytes,6,opt,name=slowest_group,json=slowestGroup,proto3" json:"slowest_group,omitempty"`
 	// The messages that it holds. [messages, 0 to 2^63 - 1]
-	Unfinished    uint64 `protobuf:"varint,7,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unfinished uint64 `protobuf:"varint,7,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
+	// The group whose dead letters are the largest; empty = no group has any. [text, 0 to 512 bytes]
+	DeadLetterGroup string `protobuf:"bytes,8,opt,name=dead_letter_group,json=deadLetterGroup,proto3" json:"dead_letter_group,omitempty"`
+	// That group's dead letters. [messages, 0 to 2^63 - 1]
+	DeadLetters uint64 `protobuf:"varint,9,opt,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
+	// An estimate of their size, whether or not the topic still has their messages. [bytes, 0 to 2^63 - 1]
+	DeadLetterBytes uint64 `protobuf:"varint,10,opt,name=dead_letter_bytes,json=deadLetterBytes,proto3" json:"dead_letter_bytes,omitempty"`
+	// The part of size_bytes that a purge of the visible messages leaves, such as delayed messages and the dead letters
+	// that have outlived their messages. [bytes, 0 to 2^63 - 1]
+	OutsideQueuesBytes uint64 `protobuf:"varint,11,opt,name=outside_queues_bytes,json=outsideQueuesBytes,proto3" json:"outside_queues_bytes,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *TopicSpace) Reset() {
@@ -9125,6 +9134,34 @@ func (x *TopicSpace) GetSlowestGroup() string {
 func (x *TopicSpace) GetUnfinished() uint64 {
 	if x != nil {
 		return x.Unfinished
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetDeadLetterGroup() string {
+	if x != nil {
+		return x.DeadLetterGroup
+	}
+	return ""
+}
+
+func (x *TopicSpace) GetDeadLetters() uint64 {
+	if x != nil {
+		return x.DeadLetters
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetDeadLetterBytes() uint64 {
+	if x != nil {
+		return x.DeadLetterBytes
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetOutsideQueuesBytes() uint64 {
+	if x != nil {
+		return x.OutsideQueuesBytes
 	}
 	return 0
 }
@@ -21526,7 +21563,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\tclient_id\x18\x06 \x01(\tR\bclientId\"V\n" +
 	"\x15CloseConnectionsReply\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12'\n" +
-	"\x0fmissing_servers\x18\x02 \x03(\tR\x0emissingServers\"\xde\x01\n" +
+	"\x0fmissing_servers\x18\x02 \x03(\tR\x0emissingServers\"\x8b\x03\n" +
 	"\n" +
 	"TopicSpace\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1d\n" +
@@ -21538,7 +21575,12 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\rslowest_group\x18\x06 \x01(\tR\fslowestGroup\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18\a \x01(\x04R\n" +
-	"unfinished\"4\n" +
+	"unfinished\x12*\n" +
+	"\x11dead_letter_group\x18\b \x01(\tR\x0fdeadLetterGroup\x12!\n" +
+	"\fdead_letters\x18\t \x01(\x04R\vdeadLetters\x12*\n" +
+	"\x11dead_letter_bytes\x18\n" +
+	" \x01(\x04R\x0fdeadLetterBytes\x120\n" +
+	"\x14outside_queues_bytes\x18\v \x01(\x04R\x12outsideQueuesBytes\"4\n" +
 	"\x13EraseDeletedRequest\x12\x1d\n" +
 	"\n" +
 	"erasure_id\x18\x01 \x01(\tR\terasureId\"u\n" +

@@ -317,19 +317,21 @@ def _quorum(cluster_view: Survey, spare: Mapping[int, int]) -> Iterator[Finding]
 
 
 def _disks(cluster_view: Survey) -> Iterator[Finding]:
+    # Only a topic's leaders know that it waits for a receiver, and a node with a full disk leads little.
+    unreceived = {topic for answer in cluster_view.responding for topic in answer.report.unreceived_topics}
     for answer in cluster_view.responding:
         report, node = answer.report, answer.node
         if report.refusal:
             message = f"{node} refuses writes: {report.refusal.rstrip('.')}."
             if awaited := _new_replicas(node, cluster_view):
                 message += f" New replicas of {shards_text(awaited)} wait for disk space there."
-            yield Finding("disks", PROBLEM, node, message + contents(report), space_advice(report))
+            yield Finding("disks", PROBLEM, node, message + contents(report, unreceived), space_advice(report, unreceived))
         elif 0 < report.free_bytes < FREE_SPACE_FACTOR * report.free_bytes_min:
             message = (
                 f"The disk of {node} is nearly full: {size_text(report.free_bytes)} free, "
                 f"writes are refused below {size_text(report.free_bytes_min)}."
             )
-            yield Finding("disks", PROBLEM, node, message + contents(report), space_advice(report))
+            yield Finding("disks", PROBLEM, node, message + contents(report, unreceived), space_advice(report, unreceived))
         elif report.refuses_copies and (awaited := _new_replicas(node, cluster_view)):
             message = f"New replicas of {shards_text(awaited)} wait for disk space on {node}."
             yield Finding("disks", NOTICE, node, message, "Free disk space, or give it a larger disk.")

@@ -257,6 +257,8 @@ OUTAGES = {
     "lag within the limit": only(group_overdue_seconds="900x40"),
     "disk full in 5 hours": only(disk_free_bytes="430-1x40", disk_free_min_bytes="100x40", fires=["DiskFilling"]),
     "disk full in 7 hours": only(disk_free_bytes="550-1x40", disk_free_min_bytes="100x40"),
+    "messages beyond their retention": only(retention_held_messages="9x20 _x2 9x18", fires=["RetentionHeldBack"]),
+    "a group that catches up": only(retention_held_messages="0x22 9x4 0x14"),
     "disk nearly full": only(disk_free_bytes="199x40", disk_free_min_bytes="100x40", fires=["DiskNearlyFull"]),
     "a hung disk": only(disk_pending_sync_seconds="0x10 60+60x30", fires=["DiskHung"]),
     "a slow disk": only(disk_sync_seconds="0x10 1x30", disk_pending_sync_seconds="0x10 1x30", fires=["DiskSlow"]),

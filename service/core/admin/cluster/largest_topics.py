@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from tallymq.service.core.cluster import Cluster
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.types import View
-from tallymq.txn.queries import lookup, quotas, retention
+from tallymq.txn.queries import dead_letter_space, lookup, quotas, retention
 
 TOPICS_MAX = 3
 PAGE = 100
@@ -28,6 +28,10 @@ class TopicSpace:
     in_doubt: int = 0
     slowest_group: str = ""
     unfinished: int = 0
+    dead_letter_group: str = ""
+    dead_letters: int = 0
+    dead_letter_bytes: int = 0
+    outside_queues_bytes: int = 0
 
 
 class LargestTopics:
@@ -56,24 +60,46 @@ class LargestTopics:
                 for queue in page:
                     _add(topics.setdefault(queue.topic, TopicSpace(queue.topic, queue.retention_ms)), shard.view, queue)
                     queues.append((shard.view, queue))
+                    await self._cluster.query_slice.pause()
                 after = page[-1].topic, page[-1].queue
-                await self._cluster.query_slice.pause()
         used = [each for each in topics.values() if each.size_bytes or each.in_doubt]
         largest = heapq.nlargest(TOPICS_MAX, used, key=lambda each: each.size_bytes)
         for space in largest:
-            unfinished = Counter[str]()
-            for view, queue in queues:
-                if queue.topic == space.topic:
-                    unfinished += retention.unfinished(view, queue)
-                    await self._cluster.query_slice.pause()
-            if unfinished:
-                space.slowest_group, space.unfinished = unfinished.most_common(1)[0]
+            await self._name_groups(space, [(view, queue) for view, queue in queues if queue.topic == space.topic])
         return largest
+
+    async def _name_groups(self, space: TopicSpace, queues: list[tuple[View, QueueInfo]]) -> None:
+        """Find the group with the most unfinished messages, and the one whose dead letters are the largest."""
+        unfinished = Counter[str]()
+        dead_letters = Counter[str]()
+        dead_letter_bytes = Counter[str]()
+        for view, queue in queues:
+            unfinished += retention.unfinished(view, queue)
+            for each in dead_letter_space.of_queue(view, queue):
+                dead_letters[each.group] += each.messages
+                dead_letter_bytes[each.group] += each.shared_bytes + each.own_bytes
+            await self._cluster.query_slice.pause()
+        if unfinished:
+            space.slowest_group, space.unfinished = unfinished.most_common(1)[0]
+        if dead_letter_bytes:
+            space.dead_letter_group, space.dead_letter_bytes = dead_letter_bytes.most_common(1)[0]
+            space.dead_letters = dead_letters[space.dead_letter_group]
 
 
 def _add(space: TopicSpace, view: View, queue: QueueInfo) -> None:
-    space.size_bytes += quotas.stored_bytes(view, queue)
-    if queue.delayed and not quotas.is_counted(view):
-        space.size_bytes += quotas.delayed_bytes(view, queue)
+    outside_bytes = _outside_bytes(view, queue)
+    space.size_bytes += queue.record_bytes + outside_bytes
+    space.outside_queues_bytes += outside_bytes
     space.delayed += queue.delayed
     space.in_doubt += queue.in_doubt
+
+
+def _outside_bytes(view: View, queue: QueueInfo) -> int:
+    """Return the size of what a queue stores besides its visible messages."""
+    dead_letters = [*dead_letter_space.of_queue(view, queue)]
+    if quotas.is_counted(view):
+        # A quota charges for a dead letter and also for its message, but the disk has them once.
+        twice_bytes = sum(each.shared_bytes for each in dead_letters)
+        return max(quotas.stored_bytes(view, queue) - queue.record_bytes - twice_bytes, 0)
+    delayed_bytes = quotas.delayed_bytes(view, queue) if queue.delayed else 0
+    return delayed_bytes + sum(each.own_bytes for each in dead_letters)
