@@ -169,7 +169,7 @@ func (c *Client) answer(ctx context.Context, check *pb.Check, answer *pb.CheckAn
 			c.producer, newID(check.Instance, check.Sequence, batch.GetFirstPosition()+bit),
 			handle{shard: batch.GetShard(), index: batch.GetIndex(), batch: batch.GetBatch(), record: bit},
 		}
-		stamp := tables.Stamp{Database: record.Database, Server: record.DatabaseServer}
+		stamp := tables.Stamp{Database: record.Database, Server: record.DatabaseServer, Instance: record.DatabaseInstance}
 		switch {
 		case c.producer.isOpen(half.id) || headerOf(record, xactHeader) != "":
 		case stamp == tables.NoDatabase:

@@ -407,6 +407,7 @@ func (k *consumer) warnOfCommand(m *Delivery) {
 // an expiry use an attempt. And a lease whose renewal is overdue, as after a pause of the process, may have ended, so
 // that another consumer has gone on to later messages of the key.
 func (k *consumer) confirmLease(w *work) error {
+	k.claim.catchUp(k.stopping)
 	k.mu.Lock()
 	isOverdue := !w.isLost && time.Since(w.extended) > k.options.Lease*3/4
 	k.mu.Unlock()

@@ -261,14 +261,13 @@ func (db *database) heartbeat(ctx context.Context) error {
 		return err
 	}
 	before := db.home.Swap(&found)
-	// The same database on another server means a restart or a failover.
-	if before != nil && before.Name == found.Name && before.Server != found.Server {
+	// The same database on another server or instance means a restart or a failover.
+	if before != nil && before.Name == found.Name && before.Stamp() != found.Stamp() {
 		db.mu.Lock()
 		defer db.mu.Unlock()
-		db.former = append(db.former, before.Stamp())
-		if len(db.former) > formerMax {
-			db.former = db.former[1:]
-		}
+		// Other clients may have named that server without its instance.
+		db.former = append(db.former, before.Stamp(), before.Stamp().OfServer())
+		db.former = db.former[max(0, len(db.former)-formerMax):]
 	}
 	return nil
 }

@@ -24,13 +24,17 @@ const (
 // groupClaim keeps a consumer from receiving while its group runs on another database, as a staging copy's would.
 //
 // The broker decides, and the consumer keeps a ClaimGroup call open to hear of it. Only a reply makes a consumer wait.
-// So a consumer begins if the broker cannot answer, and an error leaves the last reply in force.
+// So a consumer begins if the broker cannot answer, but lets the call be repeated before it handles its first message.
+// An error leaves the last reply in force.
 type groupClaim struct {
 	db    *database
 	place tables.Inbox
 	// reply is nil until the first call has ended.
 	reply   atomic.Pointer[pb.ClaimGroupReply]
 	changed chan struct{}
+	// answered is closed once the broker has answered or refused a call.
+	answered chan struct{}
+	caughtUp sync.Once
 
 	// found is the result of the last successful look at the database.
 	found atomic.Pointer[sighting]
@@ -46,7 +50,7 @@ type sighting struct {
 
 // newGroupClaim needs a database that has been opened.
 func newGroupClaim(db *database, place tables.Inbox) *groupClaim {
-	c := &groupClaim{db: db, place: place, changed: make(chan struct{}, 1)}
+	c := &groupClaim{db: db, place: place, changed: make(chan struct{}, 1), answered: make(chan struct{})}
 	c.found.Store(&sighting{database: db.describe(*db.home.Load())})
 	return c
 }
@@ -54,6 +58,20 @@ func newGroupClaim(db *database, place tables.Inbox) *groupClaim {
 // mustWait reports whether the group runs on another database. The claim of a consumer without a store is nil.
 func (c *groupClaim) mustWait() bool {
 	return c != nil && c.reply.Load().GetMustWait()
+}
+
+// catchUp waits once for the repeat of a first call that an outage of the broker has failed. This may be a copy.
+func (c *groupClaim) catchUp(ctx context.Context) {
+	if c == nil {
+		return
+	}
+	c.caughtUp.Do(func() {
+		select {
+		case <-c.answered:
+		case <-time.After(outagePauseMax + attemptTimeout):
+		case <-ctx.Done():
+		}
+	})
 }
 
 // whileAllowed claims the group until ctx ends. Whenever the consumer may receive, it calls receive, with a context
@@ -106,6 +124,9 @@ func (c *groupClaim) run(ctx context.Context) {
 		}
 		c.reply.Store(last)
 		signal(c.changed)
+		if (err == nil || !statusError(err).retryable) && !isClosed(c.answered) {
+			close(c.answered)
+		}
 		request.WaitMs = uint32(claimWait.Milliseconds())
 		switch {
 		case err == nil:
@@ -200,5 +221,7 @@ func (db *database) identify(ctx context.Context) (found *pb.InboxDatabase) {
 }
 
 func (db *database) describe(identity tables.Identity) *pb.InboxDatabase {
-	return &pb.InboxDatabase{Dialect: string(db.dialect), Name: identity.Name, Id: identity.Stamp().String()}
+	stamp := identity.Stamp()
+	id := stamp.OfServer().String()
+	return &pb.InboxDatabase{Dialect: string(db.dialect), Name: identity.Name, Id: id, Instance: stamp.String()[len(id):]}
 }

@@ -1,7 +1,8 @@
 """Keeps a consumer from receiving while its group runs on another database, as a staging copy's would.
 
 The broker decides, and the consumer keeps a `ClaimGroup` call open to hear of it. Only a reply makes a consumer wait.
-So a consumer begins if the broker or the database cannot answer, and an error leaves the last reply in force.
+So a consumer begins if the broker or the database cannot answer, but asks again before it handles its first messages.
+An error leaves the last reply in force.
 """
 
 from __future__ import annotations
@@ -32,6 +33,8 @@ PAUSE_S_MIN = 0.25
 PAUSE_S_MAX = 5.0
 LONG_PAUSE_S = 30.0
 """The pause for what a quick retry would not cure, such as a server without the call."""
+CATCH_UP_TRIES = 3
+"""Each goes to another node."""
 WAITS = "waits, because its group runs on another database. The log names both databases"
 SHARES = "shares its group with another database, and gets only some of the messages. The log names both databases"
 
@@ -64,7 +67,7 @@ class GroupClaim:
 
     @property
     def has_asked(self) -> bool:
-        """Whether the database is identified, and the first call has ended. Thread-safe."""
+        """Whether the database is identified, and the broker has answered or refused the first call. Thread-safe."""
         return self._asked.is_set()
 
     def start(self, obey: Callable[[bool], None]) -> None:
@@ -76,7 +79,13 @@ class GroupClaim:
         self._active.add(self)
 
     async def catch_up(self) -> None:
-        """Try to make the first call, if an outage of the database has prevented it so far."""
+        """Try to make the first call, if an outage of the database or the broker has prevented it so far."""
+        for _ in range(CATCH_UP_TRIES):
+            await self._try_again()
+            if self._identity.database is None:
+                return
+
+    async def _try_again(self) -> None:
         assert self.first_try is not None
         if not self.has_asked and self in self._active:
             if self.first_try.done():
@@ -86,17 +95,21 @@ class GroupClaim:
     async def _try_first(self) -> None:
         await self._identity.look()
         if self._identity.database is not None:
-            with contextlib.suppress(TallyError):
+            try:
                 await self._call(wait_ms=0)
-            self._asked.set()
+                self._asked.set()
+            except TallyError as error:
+                if not _may_pass(error):
+                    self._asked.set()
         self._obey(self.must_wait)
 
     async def _run(self) -> None:
         retries = 0
         while not self.has_asked:
-            await self.catch_up()
+            await self._try_again()
+            pauses_s = (PAUSE_S_MAX, LONG_PAUSE_S) if self._identity.database is None else (PAUSE_S_MIN, PAUSE_S_MAX)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(backoff_s(retries, PAUSE_S_MAX, LONG_PAUSE_S)):
+                async with asyncio.timeout(backoff_s(retries, *pauses_s)):
                     await self._asked.wait()
             retries += 1
         while True:
@@ -106,8 +119,8 @@ class GroupClaim:
                 await self._call(WAIT_MS)
             except TallyError as error:
                 log.debug("Group %s cannot be claimed for %s now: %s", self._group, self._topic, error)
-                may_pass = error.retryable and not is_unimplemented(error)
-                pause_s = backoff_s(self._failures - 1, PAUSE_S_MIN, PAUSE_S_MAX) if may_pass else jitter(LONG_PAUSE_S)
+                short_pause_s = backoff_s(self._failures - 1, PAUSE_S_MIN, PAUSE_S_MAX)
+                pause_s = short_pause_s if _may_pass(error) else jitter(LONG_PAUSE_S)
                 await asyncio.sleep(pause_s)
 
     async def _call(self, wait_ms: int) -> None:
@@ -200,3 +213,7 @@ class GroupClaims:
     async def close(self) -> None:
         """After the consumers have closed: stop identifying. It may wait for a connection that hangs."""
         await asyncio.gather(*(each.close() for each in self._identities.values()))
+
+
+def _may_pass(error: TallyError) -> bool:
+    return error.retryable and not is_unimplemented(error)

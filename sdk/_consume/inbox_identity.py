@@ -83,4 +83,5 @@ def _message(found: Identity, servers: dict[str, lineage.Period]) -> InboxDataba
         ServerHeartbeats(row=row, first_time_ms=period.first_ms, last_time_ms=period.last_ms)
         for row, period in servers.items()
     ]
-    return InboxDatabase(dialect=found.dialect, name=found.name, id=found.stamp.text, servers=rows)
+    digits = found.stamp.text
+    return InboxDatabase(dialect=found.dialect, name=found.name, id=digits[:32], instance=digits[32:], servers=rows)

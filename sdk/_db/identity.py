@@ -13,6 +13,7 @@ import xxhash
 
 from tallymq._base.records import RECORD_BYTES_MAX, Outgoing
 from tallymq._db.errors import codes, original
+from tallymq._db.file_instance import instance_of
 from tallymq._db.steps import Rows, Statement, text
 from tallymq.proto import messaging_pb2
 
@@ -20,12 +21,16 @@ _STARTED = "CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000 AS big
 """The start time of a PostgreSQL server. Unlike the system identifier and the timeline, it differs between a server and
 another server that was started from a snapshot of its disk.
 """
+_MYSQL_INSTANCE = "RIGHT(UUID(), 17)"
+"""The clock sequence and the node of a MySQL server's UUIDs. The server draws the sequence at random when it starts.
+Unlike `server_uuid`, the host name and the port, it differs in a server that was started from a snapshot of the disk.
+"""
 _SCHEMA = "(SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('{}'))"
 _OUTBOXES = "(SELECT COUNT(*)::text FROM pg_class WHERE relname = 'tallymq_outbox')"
 _TABLE_IDS = "to_regclass('tallymq_txn')::oid, to_regclass('tallymq_outbox')::oid"
 _KEYS = {
     "postgresql": f"concat_ws('/', {_STARTED}, current_database(), {_TABLE_IDS})",
-    "mysql": "HEX(CONCAT_WS('/', @@hostname, @@port, @@server_id, DATABASE()))",
+    "mysql": f"HEX(CONCAT_WS('/', @@hostname, @@port, @@server_id, DATABASE(), {_MYSQL_INSTANCE}))",
 }
 """For each dialect, an SQL expression that changes with the identity and is cheap enough for every transaction."""
 _MYSQL_VARIABLES = (
@@ -33,41 +38,58 @@ _MYSQL_VARIABLES = (
     "'group_replication_single_primary_mode', 'group_replication_group_name')"
 )
 _STAMP_BYTES = 18
+"""Without an instance."""
 _MYSQL_OUT_OF_RANGE = 1690
 _INSERTS = ("INSERT INTO tallymq_txn ", "INSERT INTO tallymq_outbox ")
 
 
 class Stamp(NamedTuple):
-    """The two hashes by which a half message names its database: of `Identity.name` and of `Identity.server`."""
+    """The hashes by which a half message names its database: of an `Identity`'s name, server and instance."""
 
     database: int
     server: int
+    instance: int = 0
+    """0 if there is none. Stored data: older clients named none."""
 
     def put_on(self, message: Outgoing) -> Outgoing:
-        """Return the message with this stamp. A message that has no room for the stamp is returned unchanged."""
+        """Return the message with this stamp. A message that lacks the room gets no instance, or no stamp at all."""
         # Concatenated protobuf messages merge, so the record need not be parsed.
         record = message.record + _encoded(self)
-        return message if len(record) > RECORD_BYTES_MAX else replace(message, record=record)
+        if len(record) <= RECORD_BYTES_MAX:
+            return replace(message, record=record)
+        return self.of_server.put_on(message) if self.instance else message
+
+    @property
+    def of_server(self) -> Stamp:
+        """The stamp without its instance."""
+        return Stamp(self.database, self.server)
 
     @property
     def text(self) -> str:
-        """The 32 hexadecimal digits by which an operator names the stamp."""
-        return f"{self.database:016x}{self.server:016x}"
+        """The hexadecimal digits by which an operator names the stamp: 32, or 48 with an instance."""
+        return f"{self.database:016x}{self.server:016x}" + (f"{self.instance:016x}" if self.instance else "")
 
     @classmethod
     def from_text(cls, digits: str) -> Stamp:
         """Return the stamp whose `text` is given."""
-        return cls(int(digits[:16], 16), int(digits[16:], 16))
+        return cls(int(digits[:16], 16), int(digits[16:32], 16), int(digits[32:] or "0", 16))
 
 
 @functools.lru_cache(maxsize=16)
 def _encoded(stamp: Stamp) -> bytes:
-    return messaging_pb2.Record(database=stamp.database, database_server=stamp.server).SerializeToString()
+    fields = messaging_pb2.Record(
+        database=stamp.database, database_server=stamp.server, database_instance=stamp.instance
+    )
+    return fields.SerializeToString()
 
 
 @functools.lru_cache(maxsize=16)
-def _stamp_of(name: str, server: str) -> Stamp:
-    return Stamp(*(xxhash.xxh64_intdigest(each.encode()) or 1 for each in (name, server)))
+def _stamp_of(name: str, server: str, instance: str) -> Stamp:
+    return Stamp(_hash(name), _hash(server), _hash(instance) if instance else 0)
+
+
+def _hash(part: str) -> int:
+    return xxhash.xxh64_intdigest(part.encode()) or 1
 
 
 NO_DATABASE = Stamp(1, 0)
@@ -82,17 +104,19 @@ class Identity:
     name: str
     """The database and the schema of the marker table, or SQLite's file. It stays the same after a failover."""
     server: str
-    """Identifies the server. It differs between a database and its copy, but also after a failover: see `lineage`."""
+    """Identifies the server, or SQLite's inode. It differs in most copies, but also after a failover: see `lineage`."""
     outbox_schema: str = ""
     key: str = ""
     """The value of `_KEYS` that `only_in` compares. It may be empty, as on SQLite, where a query is cheap."""
     has_other_outboxes: bool = field(default=False, compare=False)
     """Whether several schemas of a PostgreSQL database have an outbox."""
+    instance: str = ""
+    """Differs in a copy that has the same `server`. On MySQL a restart changes it too. PostgreSQL needs none."""
 
     @property
     def stamp(self) -> Stamp:
-        """The stamp of this database. Its hashes are never 0."""
-        return _stamp_of(self.name, self.server)
+        """The stamp of this database. The hashes of its name and its server are never 0."""
+        return _stamp_of(self.name, self.server, self.instance)
 
     def stamped(self, message: Outgoing) -> Outgoing:
         """Return the message with this database's stamp."""
@@ -115,7 +139,9 @@ def stamp_of(record: messaging_pb2.Record) -> Stamp | None:
     A message that may have had no room for its stamp gets a stamp that matches no database.
     """
     is_full = record.ByteSize() + _STAMP_BYTES > RECORD_BYTES_MAX
-    return Stamp(record.database, record.database_server) if record.database or is_full else None
+    if not record.database and not is_full:
+        return None
+    return Stamp(record.database, record.database_server, record.database_instance)
 
 
 def identify(dialect: str, by_status: bool = False) -> Generator[Statement, Rows, Identity]:
@@ -145,16 +171,19 @@ def leads_to(expected: Identity) -> Generator[Statement, Rows, bool]:
 
 
 def _mysql() -> Generator[Statement, Rows, Identity]:
-    found = yield Statement(f"SELECT DATABASE(), @@hostname, @@port, {_KEYS['mysql']} FOR UPDATE")
-    name, host, port, key = map(text, found.rows[0])
+    found = yield Statement(f"SELECT DATABASE(), @@hostname, @@port, {_MYSQL_INSTANCE}, {_KEYS['mysql']} FOR UPDATE")
+    name, host, port, instance, key = map(text, found.rows[0])
     variables = {text(each): text(value) for each, value in (yield Statement(_MYSQL_VARIABLES)).rows}
-    server = f"{host}:{port} {variables.get('server_uuid') or variables.get('server_uid', '')}"
-    # The members of a multi-primary cluster count as one server.
+    cluster = ""
     if variables.get("wsrep_on") == "ON":
-        server = text((yield Statement("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'")).rows[0][1]) or server
+        cluster = text((yield Statement("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'")).rows[0][1])
     elif variables.get("group_replication_single_primary_mode") == "OFF":
-        server = variables["group_replication_group_name"] or server
-    return Identity("mysql", name, server, key=key)
+        cluster = variables["group_replication_group_name"]
+    if cluster:
+        # The members of a multi-primary cluster count as one server, so their instances must not tell them apart.
+        return Identity("mysql", name, cluster, key=key)
+    server = f"{host}:{port} {variables.get('server_uuid') or variables.get('server_uid', '')}"
+    return Identity("mysql", name, server, key=key, instance=instance)
 
 
 def _sqlite() -> Generator[Statement, Rows, Identity]:
@@ -167,7 +196,7 @@ def _sqlite() -> Generator[Statement, Rows, Identity]:
             break
     with contextlib.suppress(OSError):
         inode = Path(file).stat().st_ino if file else 0
-    return Identity("sqlite", file, str(inode))
+    return Identity("sqlite", file, str(inode), instance=instance_of(file))
 
 
 def only_in[Result](

@@ -9,7 +9,8 @@ up to about the time of the transaction, and was itself first seen after that ti
 heartbeats, or was already in use while the stamped server ran the transaction.
 
 A PostgreSQL server gets a new row whenever it starts. A MySQL server keeps its row, so when it becomes the primary
-again after a failback, its first time is reset.
+again after a failback, its first time is reset. A copy of its disk keeps that row too. So each start of a MySQL server,
+its *instance*, has a further row, and the same rule tells a restart from such a copy.
 
 The rows are in `tallymq_relay`, which every release has created, under names that no producer group can have. `token`
 is the first time and `until_ms` the last. SQLite has no failover, and no such rows.
@@ -27,7 +28,7 @@ import xxhash
 
 from tallymq._db.identity import Identity, Stamp, identify
 from tallymq._db.steps import Plain, Rows, Statement, begin, is_readable, number, text
-from tallymq._db.tables import is_forbidden
+from tallymq._db.tables import is_forbidden, is_missing_table
 from tallymq.databases import schema
 
 HEARTBEAT_S = 60.0
@@ -38,6 +39,7 @@ for missed heartbeats and for replication lag.
 
 _CLOCK_MS = schema.CLOCK_MS | {"mysql": "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)"}
 _SERVER = "server"
+_INSTANCE = "instance"
 _FOREIGN = "foreign"
 _ADOPTED = "adopted"
 _MYSQL_APPLIERS = (
@@ -73,6 +75,8 @@ def heartbeat(dialect: str) -> Generator[Statement, Rows, Identity]:
         sql = f"UPDATE tallymq_relay SET token = {_CLOCK_MS[dialect]}, until_ms = token WHERE producer_group = ?"  # noqa: S608 - constants
         yield Statement(sql, [_row_of(found.stamp)])
     yield from _touch(dialect, _SERVER, _row_of(found.stamp))
+    if found.instance:
+        yield from _touch(dialect, _INSTANCE, _instance_row_of(found.stamp))
     yield Statement("COMMIT")
     return found
 
@@ -80,19 +84,42 @@ def heartbeat(dialect: str) -> Generator[Statement, Rows, Identity]:
 def holds(dialect: str, stamp: Stamp, prepared_ms: int) -> Generator[Statement, Rows, bool]:
     """Return whether this database is the database that a half message's stamp names, or its successor."""
     own = (yield from identify_primary(dialect)).stamp
-    adopted = "SELECT 1 FROM tallymq_relay WHERE producer_group = ? AND until_ms >= ?"
-    if own == stamp or (yield Statement(adopted, [f"{_ADOPTED} {stamp.text}", prepared_ms])).rows:
+    is_same_server = own.of_server == stamp.of_server
+    if is_same_server and (own.instance == stamp.instance or not own.instance or not stamp.instance):
         return True
-    if own.database != stamp.database or dialect == "sqlite":
+    if is_same_server and dialect == "mysql" and (yield from _has_restarted(stamp, prepared_ms)):
+        return True
+    adopted = "SELECT 1 FROM tallymq_relay WHERE producer_group = ? AND until_ms >= ?"
+    if (yield Statement(adopted, [f"{_ADOPTED} {stamp.text}", prepared_ms])).rows:
+        return True
+    if is_same_server or own.database != stamp.database or dialect == "sqlite":
         return False
+    if not (yield from _was_primary(_SERVER, _row_of(stamp), prepared_ms)):
+        return False
+    return not (yield from ran_beside(own, stamp)) or (yield from _has_returned(dialect, own))
+
+
+def _was_primary(kind: str, row: str, prepared_ms: int) -> Generator[Statement, Rows, bool]:
+    """Return whether the heartbeats show a server or an instance, and no later one, as the primary at that time."""
     found = yield Statement(
         "SELECT 1 FROM tallymq_relay AS named WHERE producer_group = ? AND until_ms >= ? AND NOT EXISTS (SELECT 1 "
         "FROM tallymq_relay AS later WHERE later.owner = ? AND later.token > named.until_ms AND later.token <= ?)",
-        [_row_of(stamp), prepared_ms - GAP_MS_MAX, _SERVER, prepared_ms],
+        [row, prepared_ms - GAP_MS_MAX, kind, prepared_ms],
     )
-    if not found.rows:
-        return False
-    return not (yield from ran_beside(own, stamp)) or (yield from _has_returned(dialect, own))
+    return bool(found.rows)
+
+
+def _has_restarted(named: Stamp, prepared_ms: int) -> Generator[Statement, Rows, bool]:
+    """Return whether this MySQL server is a later start of the named instance, and not a copy of its disk."""
+    try:
+        return (yield from _was_primary(_INSTANCE, _instance_row_of(named), prepared_ms))
+    except Exception as error:
+        if not is_missing_table(error) and not is_forbidden(error):
+            raise
+    # Without heartbeats, only a copy that was already running at that time can be told. Uptime is in whole seconds.
+    uptime_s = int(text((yield Statement("SHOW GLOBAL STATUS LIKE 'Uptime'")).rows[0][1]))
+    now_s = number((yield Statement("SELECT UNIX_TIMESTAMP()")).rows[0][0])
+    return now_s - uptime_s >= prepared_ms // 1_000
 
 
 def ran_beside(own: Stamp, named: Stamp) -> Generator[Statement, Rows, bool]:
@@ -152,9 +179,12 @@ def periods_by_database() -> Generator[Statement, Rows, dict[int, Period]]:
 
 
 def latest_servers() -> Generator[Statement, Rows, dict[str, Period]]:
-    """Return the rows of the last servers, by their names. The broker compares them between a group's consumers."""
-    sql = "SELECT producer_group, token, until_ms FROM tallymq_relay WHERE owner = ? ORDER BY until_ms DESC LIMIT 8"
-    found = yield Statement(sql, [_SERVER])
+    """Return the rows of the last servers and instances, by their names. The broker compares them between consumers."""
+    found = yield Statement(
+        "SELECT producer_group, token, until_ms FROM tallymq_relay WHERE owner IN (?, ?) "
+        "ORDER BY until_ms DESC LIMIT 8",
+        [_SERVER, _INSTANCE],
+    )
     return {text(name): Period(number(first_ms), number(last_ms)) for name, first_ms, last_ms in found.rows}
 
 
@@ -197,6 +227,10 @@ def has_had_shipper(dialect: str, group: str) -> Generator[Statement, Rows, bool
 
 def _row_of(stamp: Stamp) -> str:
     return f"{_SERVER} {stamp.database:016x} {stamp.server:016x}"
+
+
+def _instance_row_of(stamp: Stamp) -> str:
+    return f"{_INSTANCE} {stamp.database:016x} {stamp.server:016x} {stamp.instance:016x}"
 
 
 def _foreign_row_of(group: str) -> str:

@@ -218,7 +218,7 @@ def _with_own_id(dialect: str, held: Round) -> Generator[Statement, Rows, Round]
     """Tie the source's id to this database, once no waiting row can have been published under the former id."""
     if held.unfenced:
         return held
-    database = xxhash.xxh32_digest(repr((yield from identify(dialect)).stamp[:2]).encode())
+    database = xxhash.xxh32_digest(repr(tuple(filter(None, (yield from identify(dialect)).stamp))).encode())
     source = held.source[:4] + database + held.source[8:]
     if source != held.source:
         sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"

@@ -37,7 +37,7 @@ def register(layout: TableLayout) -> Generator[Statement, Rows, str]:
     The group is random, because the members of a group answer each other's checks and so must share one database.
     """
     own = yield from identify(layout.dialect)
-    place, origin = f"{own.stamp.text} {layout.name}", (yield from restores.origin_of(layout, own))
+    place, origin = f"{own.stamp.of_server.text} {layout.name}", (yield from restores.origin_of(layout, own))
     options = layout.created_at_column, layout.where, layout.allows_row_security
     wanted = Notes(place, layout.database, origin, (), *options)
     known = yield from find(layout.name)

@@ -140,7 +140,7 @@ class Home:
 
     def _is_home(self, own: Identity | None) -> bool:
         home = self._identity
-        return bool(own and home and own.server == home.server and self._tables(own) == self._tables(home))
+        return bool(own and home and own.stamp == home.stamp and self._tables(own) == self._tables(home))
 
     def _difference(self, own: Identity) -> str:
         assert self._identity is not None
@@ -189,8 +189,9 @@ class Home:
             return False
         self._expected.is_unreachable = False
         before, self._identity = self._identity, found
-        if before is not None and before.name == found.name and before.server != found.server:
-            self.former.append(before.stamp)
+        if before is not None and before.name == found.name and before.stamp != found.stamp:
+            # Other clients may have named that server without its instance.
+            self.former.extend({before.stamp, before.stamp.of_server})
         own, self._unverified = self._unverified, None
         if own is not None and not self._is_home(own):
             log.error(

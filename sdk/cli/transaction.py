@@ -260,8 +260,8 @@ def adopt(run: Run, former: str, urls: Sequence[str], yes: bool) -> None:
     from tallymq._db import lineage
 
     # The error must not quote it: it may be a misplaced URL with its password.
-    if not re.fullmatch("[0-9a-f]{32}", former):
-        raise click.UsageError("The first argument is the 32 digits that `tallymq doctor` prints.")
+    if not re.fullmatch("[0-9a-f]{32}([0-9a-f]{16})?", former):
+        raise click.UsageError("The first argument is the 32 or 48 digits that `tallymq doctor` prints.")
     with opened(urls) as database:
         question = f"Is database {former} gone, or now a replica of this one?"
         warning = f"If database {former} is still in use, its committed messages may be lost."

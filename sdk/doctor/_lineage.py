@@ -21,7 +21,9 @@ def other_databases(dialect: str, group: str) -> Findings:
             continue
         seen, command = f"last seen {age_ms // 60_000} minutes ago", f"`tallymq transaction adopt {stamp} DATABASE_URL`"
         named = Stamp.from_text(stamp)
-        if dialect == "mysql" and (yield from lineage.ran_beside((yield from identify(dialect)).stamp, named)):
+        own = (yield from identify(dialect)).stamp
+        is_other_server = own.of_server != named.of_server
+        if dialect == "mysql" and is_other_server and (yield from lineage.ran_beside(own, named)):
             problem = (
                 "A transaction is in doubt that began on another server of this database, whose changes this server "
                 f"has replicated, as before a failback; {seen}."

@@ -141,6 +141,7 @@ def test_both_name_the_database_alike_and_share_an_inbox(service):
     assert drive(adapter_of(service.db), service.db, identify(service.dialect)).stamp == (
         record.database,
         record.database_server,
+        record.database_instance,
     )
 
     with service.python_receiver() as tally:

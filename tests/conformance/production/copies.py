@@ -1,4 +1,4 @@
-"""The scenario for a second service that has production's settings, but another database."""
+"""The scenarios for a second service that has production's settings, but another database."""
 
 from dataclasses import replace
 
@@ -14,9 +14,6 @@ def a_consumer_on_a_second_database_waits_while_the_first_has_consumers(rig: Rig
         staging = replace(rig, program=program, database=second)
         rig.start()
         rig.deliver("before").apply()
-        # Only the heartbeats that a dump carries along tell a copy on the same MySQL server from a tenant.
-        for row in first.run("SELECT producer_group FROM tallymq_relay WHERE owner = 'server'"):
-            second.run(f"INSERT INTO tallymq_relay VALUES ('{row}', 'server', 1, 1)")
         rig.drain()
         rig.stop()
 
@@ -43,4 +40,30 @@ def a_consumer_on_a_second_database_waits_while_the_first_has_consumers(rig: Rig
         wait_problem(staging, "another database")
         rig.deliver("last").apply()
         rig.drain()
+        staging.stop()
+
+
+@scenario("staging-a-group-on-a-second-database", is_slow=True)
+def a_known_copy_that_starts_while_the_broker_and_production_are_down_handles_nothing(rig: Rig) -> None:
+    first = rig.database
+    with Database(first.dialect, first.server, f"{first.name}_staging") as second, rig.program.another() as program:
+        staging = replace(rig, program=program, database=second)
+        rig.start()
+        rig.deliver("before").apply()
+        staging.start(group=rig.broker.group)
+        wait_problem(staging, "another database")
+        rig.drain()
+        staging.stop()
+        rig.stop()
+
+        rig.broker.send("backlog")
+        rig.broker_link.refuse()
+        staging.start(group=rig.broker.group, fail_fast=False)
+        wait_problem(staging, "broker")
+        rig.broker_link.heal()
+        wait_problem(staging, "another database")
+        expect("a call of the copy's handler", staging.program.take_handler(), None)
+        rig.start()
+        rig.drain()
+        rig.expect_handled("before", "backlog")
         staging.stop()

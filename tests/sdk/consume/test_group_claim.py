@@ -224,6 +224,27 @@ def test_a_consumer_runs_while_the_broker_cannot_decide(serve, path, error):
         tally.close()
 
 
+def test_a_copy_whose_first_call_has_failed_asks_again_before_it_handles_a_message(serve, path, copy, monkeypatch):
+    monkeypatch.setattr(group_claim, "PAUSE_S_MIN", 3_600)
+    monkeypatch.setattr(group_claim, "PAUSE_S_MAX", 3_600)
+
+    async def refuse(method):
+        if method == "ClaimGroup":
+            raise Unavailable("No node answers.")
+
+    with FaultyBroker() as broker:
+        production = serve(broker.url, url_of(path))
+        answer = broker.on_call
+        broker.on_call = refuse
+        staging = serve(broker.url, url_of(copy))
+        broker.on_call = answer
+        publish(production, 32)
+        wait_for("the messages", lambda: balance(path) + balance(copy) == 2_032)
+        assert balance(copy) == 1_000
+        staging.close()
+        production.close()
+
+
 def test_a_copy_goes_on_waiting_through_an_outage(serve, memory_broker, path, copy, monkeypatch):
     monkeypatch.setattr(group_claim, "PAUSE_S_MIN", 0.01)
     production = serve(memory_broker.url, url_of(path))
@@ -294,7 +315,7 @@ def test_a_second_schema_waits_until_the_command_that_health_names(serve, cluste
     wait_for("the messages", lambda: applied(postgres, "acme") == 8)
 
     command = re.search("`tallymq (.*)`", conflicts(first, topic)[0])[1]
-    assert bare_cli("--server", cluster.nodes[0].address, *command.split(), "--yes").code == Exit.OK
+    assert bare_cli("--server", cluster.url.removeprefix("tally://"), *command.split(), "--yes").code == Exit.OK
     wait_for("the move", lambda: waits(first) and not waits(second))
     publish(second, topic=topic)
     wait_for("the later messages", lambda: applied(postgres, "zeta") == 8)
@@ -343,8 +364,8 @@ def test_a_copy_takes_nothing_after_it_and_all_nodes_have_restarted_without_prod
         staging.close()
         for node in cluster.nodes:
             node.kill()
-        staging = serve(cluster.url, url_of(copy))
         cluster.start()
+        staging = serve(cluster.url, url_of(copy))
         wait_for("the copy to wait", lambda: waits(staging))
         production = serve(cluster.url, url_of(path))
         wait_for("the messages", lambda: balance(path) == 1_009)

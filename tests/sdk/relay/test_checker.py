@@ -46,7 +46,7 @@ def test_a_relay_that_may_only_decide_answers_for_its_own_database(db, bare_cli,
             )
             return broker.Prepare(request, timeout=DEADLINE_S, metadata=metadata)
 
-        own = db.run(identify(db.dialect)).stamp.text
+        own = db.run(identify(db.dialect)).stamp.of_server.text
         foreign, unmarked, marked = prepare("1" * 32), prepare(own), prepare(own)
         db.do(f"INSERT INTO tallymq_txn VALUES ('{marked.id}', 1, 0)")
 

@@ -46,13 +46,13 @@ def test_the_sdk_rolls_back_only_the_prepare_that_names_its_database(db, cluster
 
 @on_servers
 def test_a_successor_is_told_from_a_copy_as_the_sdk_does(db):
-    own = db.run(identify(db.dialect)).stamp
+    own = db.run(identify(db.dialect)).stamp.of_server
     named = own._replace(server=1)
     for _ in range(2):
         for stamp in (own, named):
             run(db, "record_server", stamp.text)
     db.run(lineage.heartbeat(db.dialect))
-    assert db.count("tallymq_relay") == 2
+    assert len(db.ask("SELECT 1 FROM tallymq_relay WHERE owner = 'server'")) == 2
     update = "UPDATE tallymq_relay SET token = {}, until_ms = {} WHERE producer_group LIKE '% {:016x}'".format
     prepared_ms = now_ms()
     held = []

@@ -13,16 +13,16 @@ import pytest
 import sqlalchemy.orm
 
 from tallymq import ConfigurationError, Tally, Unavailable
-from tallymq._base.records import RECORD_BYTES_MAX, outgoing
+from tallymq._base.records import outgoing
 from tallymq._db import lineage, steps, tables
 from tallymq._db.adapter import adapter_of
-from tallymq._db.identity import Moved, identify, leads_to, only_in, stamp_of
+from tallymq._db.identity import Moved, identify, leads_to, only_in
 from tallymq._outbox import rows as outbox
 from tallymq._runtime import sending
 from tallymq._transactions import home
 from tallymq.cli.exits import Exit
 from tallymq.doctor import examine
-from tallymq.proto import admin_pb2, messaging_pb2
+from tallymq.proto import admin_pb2
 from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
 from tests.support.sdk.adapters import SUBTRACT
@@ -120,13 +120,6 @@ def test_an_adoption_covers_one_database_and_only_its_earlier_transactions(books
     assert [run(books, lineage.holds(dialect, *each)) for each in asked] == [True, False, False]
 
 
-def test_a_message_without_space_for_its_stamp_belongs_to_no_database(path):
-    own = run(adapters.sqlite_bank(path), identify("sqlite"))
-    records = [messaging_pb2.Record(body=bytes(RECORD_BYTES_MAX - 5 - spare)).SerializeToString() for spare in (17, 18)]
-    halves = [own.stamped(replace(outgoing("t", b""), record=each)) for each in records]
-    assert [stamp_of(messaging_pb2.Record.FromString(each.record)) for each in halves] == [(0, 0), own.stamp]
-
-
 def test_while_the_checker_fails_rows_enter_only_an_outbox_that_a_relay_has_used(cluster, topic, books):
     def refuse():
         raise ConnectionRefusedError
@@ -159,7 +152,7 @@ def test_a_promoted_replica_decides_only_what_came_before_its_promotion(cluster,
 
 def test_a_successor_has_the_old_servers_heartbeats_and_came_after_the_transaction(books):
     own = run(books, lineage.heartbeat(books.dialect)).stamp
-    ((first_ms,),) = books.ask("SELECT token FROM tallymq_relay")
+    ((first_ms,),) = books.ask("SELECT token FROM tallymq_relay WHERE owner = 'server'")
     last_ms, old, renamed = first_ms - 10_000, own._replace(server=1), own._replace(database=1)
     stale, stale_ms = own._replace(server=2), last_ms - lineage.GAP_MS_MAX
     for stamp, time_ms in ((old, last_ms), (renamed, last_ms), (stale, stale_ms)):
@@ -171,7 +164,7 @@ def test_a_successor_has_the_old_servers_heartbeats_and_came_after_the_transacti
 
 def test_a_copy_that_keeps_receiving_the_originals_heartbeats_is_no_successor(books):
     own = run(books, lineage.heartbeat(books.dialect)).stamp
-    ((first_ms,),) = books.ask("SELECT token FROM tallymq_relay")
+    ((first_ms,),) = books.ask("SELECT token FROM tallymq_relay WHERE owner = 'server'")
     older, younger = own._replace(server=1), own._replace(server=2)
     for stamp, since_ms in ((older, 0), (younger, first_ms + 1)):
         row = f"'{lineage._row_of(stamp)}', 'server', {since_ms}, {first_ms + 60_000}"

@@ -14,7 +14,8 @@ import (
 // use already while the old server still ran the transaction.
 //
 // A PostgreSQL server gets a new row whenever it starts. A MySQL server keeps its row, so when it becomes the primary
-// again after a failback, its first time is reset.
+// again after a failback, its first time is reset. A copy of its disk keeps that row too. So each start of a MySQL
+// server, its instance, has a further row, and the same rule tells a restart from such a copy.
 
 // HeartbeatInterval is how often a client renews its server's row.
 const HeartbeatInterval = time.Minute
@@ -25,6 +26,11 @@ const gapMsMax = 300_000
 // ServerRow returns the name of the server's row.
 func (s Stamp) ServerRow() string {
 	return fmt.Sprintf("server %016x %016x", s.Database, s.Server)
+}
+
+// InstanceRow returns the name of the instance's row.
+func (s Stamp) InstanceRow() string {
+	return fmt.Sprintf("instance %016x %016x %016x", s.Database, s.Server, s.Instance)
 }
 
 // ForeignRow returns the name of the row that records a group's check of another database's transaction.
@@ -42,10 +48,15 @@ func (c Conn) Heartbeat(ctx context.Context, own Stamp) error {
 		return err
 	}
 	if hasReturned {
-		return c.run(ctx, "UPDATE tallymq_relay SET token = "+c.clock()+", until_ms = token WHERE producer_group = ?",
+		err = c.run(ctx, "UPDATE tallymq_relay SET token = "+c.clock()+", until_ms = token WHERE producer_group = ?",
 			own.ServerRow())
+	} else {
+		err = c.touch(ctx, "server", own.ServerRow())
 	}
-	return c.touch(ctx, "server", own.ServerRow())
+	if err != nil || own.Instance == 0 {
+		return err
+	}
+	return c.touch(ctx, "instance", own.InstanceRow())
 }
 
 // hasReturned reports whether this MySQL server is the primary again, and no heartbeat has recorded that yet.
@@ -76,19 +87,19 @@ func (c Conn) hasReturned(ctx context.Context, own Stamp) (bool, error) {
 	return err == nil && appliers[0] == "0", err
 }
 
-// Server is the row of a server that has been the primary.
+// Server is the row of a server or an instance that has been the primary.
 type Server struct {
 	Row                     string
 	FirstTimeMs, LastTimeMs int64
 }
 
-// LatestServers returns the rows of the last servers. The broker compares them between the consumers of a group.
+// LatestServers returns the rows of the last servers and instances. The broker compares them between consumers.
 func (c Conn) LatestServers(ctx context.Context) (servers []Server, err error) {
 	if c.Dialect == SQLite {
 		return nil, nil
 	}
-	rows, err := c.query(ctx, "SELECT producer_group, token, until_ms FROM tallymq_relay WHERE owner = 'server' "+
-		"ORDER BY until_ms DESC LIMIT 8")
+	rows, err := c.query(ctx, "SELECT producer_group, token, until_ms FROM tallymq_relay "+
+		"WHERE owner IN ('server', 'instance') ORDER BY until_ms DESC LIMIT 8")
 	for _, row := range rows {
 		servers = append(servers, Server{row[0], number(row[1]), number(row[2])})
 	}
@@ -119,17 +130,21 @@ func (c Conn) touch(ctx context.Context, kind, name string) error {
 
 // Holds reports whether the database with the stamp own is the one that a half message names, or its successor.
 func (c Conn) Holds(ctx context.Context, own, named Stamp, preparedMs int64) (bool, error) {
-	if own == named {
+	isSameServer := own.OfServer() == named.OfServer()
+	if isSameServer && (own.Instance == named.Instance || own.Instance == 0 || named.Instance == 0) {
 		return true, nil
+	}
+	if isSameServer && c.Dialect == MySQL {
+		if hasRestarted, err := c.hasRestarted(ctx, named, preparedMs); err != nil || hasRestarted {
+			return hasRestarted, err
+		}
 	}
 	adopted, err := c.exists(ctx, "SELECT 1 FROM tallymq_relay WHERE producer_group = ? AND until_ms >= ?",
 		"adopted "+named.String(), preparedMs)
-	if err != nil || adopted || own.Database != named.Database || c.Dialect == SQLite {
+	if err != nil || adopted || isSameServer || own.Database != named.Database || c.Dialect == SQLite {
 		return adopted, err
 	}
-	succeeds, err := c.exists(ctx, "SELECT 1 FROM tallymq_relay AS named WHERE producer_group = ? AND until_ms >= ? "+
-		"AND NOT EXISTS (SELECT 1 FROM tallymq_relay AS later WHERE later.owner = 'server' "+
-		"AND later.token > named.until_ms AND later.token <= ?)", named.ServerRow(), preparedMs-gapMsMax, preparedMs)
+	succeeds, err := c.wasPrimary(ctx, "server", named.ServerRow(), preparedMs)
 	if err != nil || !succeeds {
 		return false, err
 	}
@@ -141,4 +156,26 @@ func (c Conn) Holds(ctx context.Context, own, named Stamp, preparedMs int64) (bo
 		return err == nil, err
 	}
 	return c.hasReturned(ctx, own)
+}
+
+// wasPrimary reports whether the heartbeats show a server or an instance, and no later one, as the primary then.
+func (c Conn) wasPrimary(ctx context.Context, kind, row string, preparedMs int64) (bool, error) {
+	return c.exists(ctx, "SELECT 1 FROM tallymq_relay AS named WHERE producer_group = ? AND until_ms >= ? "+
+		"AND NOT EXISTS (SELECT 1 FROM tallymq_relay AS later WHERE later.owner = ? "+
+		"AND later.token > named.until_ms AND later.token <= ?)", row, preparedMs-gapMsMax, kind, preparedMs)
+}
+
+// hasRestarted reports whether this MySQL server is a later start of the named instance, and not a copy of its disk.
+func (c Conn) hasRestarted(ctx context.Context, named Stamp, preparedMs int64) (bool, error) {
+	wasPrimary, err := c.wasPrimary(ctx, "instance", named.InstanceRow(), preparedMs)
+	if !IsMissingTable(err) && !IsForbidden(err) {
+		return wasPrimary, err
+	}
+	// Without heartbeats, only a copy that was already running at that time can be told. Uptime is in whole seconds.
+	uptime, err := c.row(ctx, "SHOW GLOBAL STATUS LIKE 'Uptime'")
+	if err != nil {
+		return false, err
+	}
+	now, err := c.row(ctx, "SELECT UNIX_TIMESTAMP()")
+	return err == nil && number(now[0])-number(uptime[1]) >= preparedMs/1000, err
 }

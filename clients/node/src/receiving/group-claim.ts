@@ -21,6 +21,7 @@ const WAITS = "The consumer waits, because its group runs on another database. T
  *
  * The broker decides, and the consumer keeps a ClaimGroup call open to hear of it. Only a reply makes a consumer wait.
  * So a consumer begins if the broker or the database cannot answer, and an error leaves the last reply in force.
+ * After an outage of the broker, the consumer lets the call be repeated before it handles its first messages.
  */
 export class GroupClaim {
   readonly #activity: string;
@@ -32,6 +33,9 @@ export class GroupClaim {
   #looking: Promise<void> | undefined;
   #hasTried = false;
   #firstTry: Promise<void> | undefined;
+  /** Whether an outage of the broker has failed every call so far. */
+  #isUnanswered = false;
+  #caughtUp: Promise<void> | undefined;
 
   constructor(
     private readonly place: { readonly topic: string; readonly group: string },
@@ -61,6 +65,12 @@ export class GroupClaim {
       this.#firstTry = this.#changed.until(() => this.#hasTried || stopping.aborted, FIRST_TRY_MS_MAX);
     }
     return this.#firstTry;
+  }
+
+  /** Waits once for the repeat of a first call that an outage of the broker has failed. This may be a copy. */
+  catchUp(stopping: AbortSignal): Promise<void> {
+    this.#caughtUp ??= this.#changed.until(() => !this.#isUnanswered || stopping.aborted, FIRST_TRY_MS_MAX);
+    return this.#caughtUp;
   }
 
   untilAllowed(stopping: AbortSignal): Promise<void> {
@@ -95,9 +105,12 @@ export class GroupClaim {
       const reply = await this.broker.call("ClaimGroup", request, waitMs, stopping);
       if (!reply.token.equals(token)) this.#tokenTime = now();
       this.#take(reply);
+      this.#isUnanswered = false;
       return 0;
     } catch (error) {
-      return error instanceof TallyError && error.retryable ? PAUSE_MS : LONG_PAUSE_MS;
+      const isOutage = error instanceof TallyError && error.retryable;
+      this.#isUnanswered = isOutage && !this.#reply;
+      return isOutage ? PAUSE_MS : LONG_PAUSE_MS;
     }
   }
 

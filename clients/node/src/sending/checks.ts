@@ -83,10 +83,11 @@ export class Checks {
     }
   }
 
-  #add({ id, transactionId, database, prepareTimeMs, heartbeat, messages }: Check): void {
+  #add({ id, transactionId, database, databaseInstance, prepareTimeMs, heartbeat, messages }: Check): void {
     const hasNoMarker = database === NO_DATABASE || messages.some(({ headers }) => "tallymq-pg-xact" in headers);
     if (heartbeat || hasNoMarker || this.#waiting.size >= WAITING_MAX) return;
-    this.#waiting.set(id, { id, handle: transactionId, database, preparedMs: Number(prepareTimeMs) });
+    const named = database + databaseInstance;
+    this.#waiting.set(id, { id, handle: transactionId, database: named, preparedMs: Number(prepareTimeMs) });
     this.#changed.notify();
   }
 }

@@ -9,6 +9,7 @@ import { TallyError } from "../errors.js";
 import type { Anchor, Derived } from "../tables/anchor.js";
 import type { Transactions } from "../tables/database.js";
 import { isDuplicateKey } from "../tables/failures.js";
+import { instanceOf, ofServer } from "../tables/identity.js";
 import { Checks } from "./checks.js";
 import { Decisions } from "./decisions.js";
 import type { Home } from "./home.js";
@@ -117,7 +118,8 @@ export class HalfMessages {
       producerGroup: this.settings.service,
       requestId: randomUUID(),
       checkAfterMs: this.settings.checkAfterMs,
-      database,
+      database: ofServer(database),
+      databaseInstance: instanceOf(database),
       messages,
     };
     this.#hasPrepared = true;
@@ -126,7 +128,7 @@ export class HalfMessages {
     try {
       const reply = await abortable(call, signal);
       // A check on a copy of the database could decide such a message.
-      if (reply.database !== database) {
+      if (reply.database !== request.database) {
         throw new TallyError("A server is too old for this library. Upgrade the servers first.");
       }
       return reply;

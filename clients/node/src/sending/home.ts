@@ -5,7 +5,7 @@ import { sleep, within } from "../common/time.js";
 import type { Anchor } from "../tables/anchor.js";
 import type { Transactions } from "../tables/database.js";
 import { isLockTimeout, isReadOnly } from "../tables/failures.js";
-import { type Identity, identify, recordServer } from "../tables/identity.js";
+import { type Identity, identify, ofServer, recordServer } from "../tables/identity.js";
 
 const ACTIVITY = "Recording the database's server";
 const HEARTBEAT_MS = 60_000;
@@ -94,7 +94,8 @@ export class Home {
   #moveTo(found: Identity): Identity {
     const { name, id } = this.#identity;
     const isSuccessor = this.#hasRecorded && found.name === name && found.id !== id;
-    if (isSuccessor) this.#former = [...this.#former, id].slice(-FORMER_MAX);
+    // Other clients may have named that server without its instance.
+    if (isSuccessor) this.#former = [...this.#former, id, ofServer(id)].slice(-FORMER_MAX);
     this.#hasRecorded = true;
     this.#identity = found;
     return found;

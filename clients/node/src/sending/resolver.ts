@@ -2,7 +2,7 @@ import type { Problems } from "../common/problems.js";
 import { selectOpen } from "../tables/anchor.js";
 import type { Transactions } from "../tables/database.js";
 import { isConflict, isLockTimeout } from "../tables/failures.js";
-import { identify, identityKey, recordForeign, succeeds } from "../tables/identity.js";
+import { holds, identify, identityKey, recordForeign } from "../tables/identity.js";
 import { fence, findMarkers, selectMarkers } from "../tables/markers.js";
 import { type Session, sql } from "../tables/sql.js";
 import type { Home } from "./home.js";
@@ -104,12 +104,7 @@ export class Resolver {
     const local: Half[] = [];
     for (const half of halves) {
       const named = half.database;
-      if (
-        !named ||
-        named === own ||
-        this.home.hasReplaced(named) ||
-        (await succeeds(db, own, named, half.preparedMs))
-      ) {
+      if (!named || this.home.hasReplaced(named) || (await holds(db, own, named, half.preparedMs))) {
         local.push(half);
         continue;
       }

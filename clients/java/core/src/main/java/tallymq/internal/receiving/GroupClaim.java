@@ -20,6 +20,7 @@ import tallymq.v1.ClaimGroupRequest;
  *
  * <p>The broker decides, and the listener keeps a ClaimGroup call open to hear of it. Only a reply makes a listener
  * wait. So a listener begins if the broker or the database cannot answer, and an error leaves the last reply in force.
+ * After an outage of the broker, the listener lets the call be repeated before it handles its first messages.
  */
 final class GroupClaim {
     private static final int WAIT_MS = 30_000;
@@ -41,6 +42,9 @@ final class GroupClaim {
     private final Consumer<Boolean> obey;
     private final Thread thread;
     private final CountDownLatch firstTry = new CountDownLatch(1);
+    /** Open once the broker has answered or refused a call, or {@link #catchUp} has waited for that. */
+    private final CountDownLatch caughtUp = new CountDownLatch(1);
+
     private volatile ClaimGroupReply reply = ClaimGroupReply.getDefaultInstance();
     /** How many looks at the database had begun when the reply's token first came. */
     private long looksBeforeToken;
@@ -59,6 +63,18 @@ final class GroupClaim {
         if (thread.getState() == Thread.State.NEW) {
             thread.start();
             firstTry.await(FIRST_TRY_MS_MAX, TimeUnit.MILLISECONDS);
+        }
+    }
+
+    /** Waits once for the repeat of a first call that an outage of the broker has failed. This may be a copy. */
+    void catchUp() {
+        try {
+            if (identity.lastSighting().isPresent()) {
+                caughtUp.await(FIRST_TRY_MS_MAX, TimeUnit.MILLISECONDS);
+                caughtUp.countDown();
+            }
+        } catch (InterruptedException stopped) {
+            Thread.currentThread().interrupt();
         }
     }
 
@@ -113,9 +129,14 @@ final class GroupClaim {
         var call = broker.start(BrokerGrpc.getClaimGroupMethod(), request.build(), waitMs);
         try {
             take(Broker.await(call));
+            caughtUp.countDown();
             return 0;
         } catch (TallyException error) {
-            return error.isRetryable() ? PAUSE_MS : LONG_PAUSE_MS;
+            if (error.isRetryable()) {
+                return PAUSE_MS;
+            }
+            caughtUp.countDown();
+            return LONG_PAUSE_MS;
         } finally {
             call.cancel(true);
         }

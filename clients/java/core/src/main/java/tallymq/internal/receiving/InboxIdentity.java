@@ -77,7 +77,8 @@ final class InboxIdentity {
         var found = InboxDatabase.newBuilder()
                 .setDialect(sql.isPostgres() ? "postgresql" : "mysql")
                 .setName(identity.name())
-                .setId(identity.id());
+                .setId(Identity.ofServer(identity.id()))
+                .setInstance(Identity.instanceOf(identity.id()));
         for (Lineage.Server server : new Lineage(sql, identity.id()).latestServers()) {
             found.addServers(ServerHeartbeats.newBuilder()
                     .setRow(server.row())

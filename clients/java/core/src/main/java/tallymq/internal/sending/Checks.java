@@ -87,11 +87,11 @@ final class Checks {
         if (check.getHeartbeat() && probe.isDone()) {
             probe = new Declarations(broker).probe();
         }
+        String database = check.getDatabase() + check.getDatabaseInstance();
         boolean hasNoMarker = check.getDatabase().equals(NO_DATABASE)
                 || check.getMessagesList().stream().anyMatch(message -> message.containsHeaders("tallymq-pg-xact"));
         if (!check.getHeartbeat() && !hasNoMarker) {
-            answer.accept(
-                    new Half(check.getId(), check.getTransactionId(), check.getDatabase(), check.getPrepareTimeMs()));
+            answer.accept(new Half(check.getId(), check.getTransactionId(), database, check.getPrepareTimeMs()));
         }
     }
 }

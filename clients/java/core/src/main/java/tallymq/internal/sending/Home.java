@@ -61,7 +61,9 @@ final class Home {
                 && found.name().equals(identity.name())
                 && !found.id().equals(identity.id())) {
             former.add(identity.id());
-            if (former.size() > FORMER_MAX) {
+            // Other clients may have named that server without its instance.
+            former.add(Identity.ofServer(identity.id()));
+            while (former.size() > FORMER_MAX) {
                 former.remove();
             }
         }

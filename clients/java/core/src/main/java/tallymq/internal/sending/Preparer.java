@@ -9,6 +9,7 @@ import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Causes;
 import tallymq.internal.common.Settings;
+import tallymq.internal.tables.Identity;
 import tallymq.v1.BrokerGrpc;
 import tallymq.v1.EndTransactionReply;
 import tallymq.v1.EndTransactionRequest;
@@ -37,14 +38,15 @@ final class Preparer {
                 .setProducerGroup(settings.service())
                 .setRequestId(UUID.randomUUID().toString())
                 .setCheckAfterMs((int) settings.checkAfter().toMillis())
-                .setDatabase(database)
+                .setDatabase(Identity.ofServer(database))
+                .setDatabaseInstance(Identity.instanceOf(database))
                 .addAllMessages(messages)
                 .build();
         long nowMs = System.currentTimeMillis();
         var call = broker.startPublish(BrokerGrpc.getPrepareMethod(), request);
         try {
             PrepareTransactionReply reply = Broker.await(call);
-            if (!reply.getDatabase().equals(database)) {
+            if (!reply.getDatabase().equals(request.getDatabase())) {
                 // A check on a copy of the database could decide such a message.
                 throw new TallyException("A server is too old for this library. Upgrade the servers first.");
             }

@@ -11,7 +11,8 @@ import java.util.HexFormat;
  * Where a connection finds the tables.
  *
  * @param name the database and schema, which a failover keeps
- * @param id the hashes of the name and of the server, by which a half message names its database
+ * @param id the hashes by which a half message names its database: of the name, of the server, and on MySQL of the
+ *     instance, which tells the server from a copy of its disk
  * @param key changes with the id, and is cheap enough to read at every publish
  */
 public record Identity(String name, String id, String key) {
@@ -19,7 +20,12 @@ public record Identity(String name, String id, String key) {
             "CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000 AS bigint)";
     static final String POSTGRES_KEY =
             "concat_ws('/', " + POSTGRES_START + ", current_database(), to_regclass('tallymq_txn')::oid)";
-    private static final String MYSQL_KEY = "HEX(CONCAT_WS('/', @@hostname, @@port, @@server_id, DATABASE()))";
+    /** The clock sequence and the node of a server's UUIDs. The server draws the sequence at random when it starts. */
+    private static final String MYSQL_INSTANCE = "RIGHT(UUID(), 17)";
+
+    private static final String MYSQL_KEY =
+            "HEX(CONCAT_WS('/', @@hostname, @@port, @@server_id, DATABASE(), " + MYSQL_INSTANCE + "))";
+    private static final int SERVER_ID_DIGITS = 32;
 
     public static String readKey(Sql sql) throws SQLException {
         return sql.row("SELECT " + (sql.isPostgres() ? POSTGRES_KEY : MYSQL_KEY))
@@ -27,22 +33,33 @@ public record Identity(String name, String id, String key) {
     }
 
     public static Identity read(Sql sql) throws SQLException {
-        String name = sql.row(
-                        sql.isPostgres()
-                                ? "SELECT current_database() || '.' || relnamespace::regnamespace::text "
-                                        + "FROM pg_class WHERE oid = 'tallymq_txn'::text::regclass"
-                                : "SELECT DATABASE()")
+        if (!sql.isPostgres()) {
+            Sql.Row row = sql.row("SELECT DATABASE(), " + MYSQL_INSTANCE + ", " + MYSQL_KEY);
+            return new Identity(row.text(0), hash(row.text(0)) + mysqlHashes(sql, row.text(1)), row.text(2));
+        }
+        String name = sql.row("SELECT current_database() || '.' || relnamespace::regnamespace::text "
+                        + "FROM pg_class WHERE oid = 'tallymq_txn'::text::regclass")
                 .text(0);
-        String server = sql.isPostgres() ? sql.row("SELECT " + POSTGRES_START).text(0) : mysqlServer(sql);
+        String server = sql.row("SELECT " + POSTGRES_START).text(0);
         return new Identity(name, hash(name) + hash(server), readKey(sql));
+    }
+
+    /** Returns an id without its instance. */
+    public static String ofServer(String id) {
+        return id.substring(0, SERVER_ID_DIGITS);
+    }
+
+    /** Returns the hash of an id's instance, or the empty string. Stored data: older clients named no instance. */
+    public static String instanceOf(String id) {
+        return id.substring(SERVER_ID_DIGITS);
     }
 
     static String hash(String text) {
         return HexFormat.of().toHexDigits(Hashing.xxh64().hashBytesToLong(text.getBytes(UTF_8)));
     }
 
-    /** The members of a multi-primary cluster count as one server. */
-    private static String mysqlServer(Sql sql) throws SQLException {
+    /** Returns the hashes of the server and the instance. The members of a multi-primary cluster share one hash. */
+    private static String mysqlHashes(Sql sql, String instance) throws SQLException {
         var variables = new HashMap<String, String>();
         String query = """
                 SHOW GLOBAL VARIABLES WHERE Variable_name IN ('hostname', 'port', 'server_uuid', 'server_uid',
@@ -56,6 +73,7 @@ public record Identity(String name, String id, String key) {
             cluster = variables.getOrDefault("group_replication_group_name", "");
         }
         String uuid = variables.getOrDefault("server_uuid", variables.getOrDefault("server_uid", ""));
-        return cluster.isEmpty() ? variables.get("hostname") + ":" + variables.get("port") + " " + uuid : cluster;
+        String server = variables.get("hostname") + ":" + variables.get("port") + " " + uuid;
+        return cluster.isEmpty() ? hash(server) + hash(instance) : hash(cluster);
     }
 }

@@ -6,7 +6,9 @@ import java.util.List;
 /**
  * Tells a failover from a copy. Each server that has been the primary has a row in tallymq_relay, with the first time
  * ({@code token}) and the last time ({@code until_ms}) that a client saw it. A successor holds the old server's
- * heartbeats up to a transaction, and was first seen after that transaction.
+ * heartbeats up to a transaction, and was first seen after that transaction. A copy of a MySQL server's disk keeps the
+ * server's row. So each start of such a server, its instance, has a further row, and the same rule tells a restart from
+ * such a copy.
  *
  * @param own the id of the transaction's database
  */
@@ -15,13 +17,13 @@ public record Lineage(Sql sql, String own) {
     private static final long RENEW_AFTER_MS = 30_000;
     private static final int NAME_DIGITS = 16;
 
-    /** The row of a server that has been the primary. */
+    /** The row of a server or an instance that has been the primary. */
     public record Server(String row, long firstTimeMs, long lastTimeMs) {}
 
-    /** Returns the rows of the last servers. The broker compares them between the listeners of a group. */
+    /** Returns the rows of the last servers and instances. The broker compares them between a group's listeners. */
     public List<Server> latestServers() throws SQLException {
-        String query = "SELECT producer_group, token, until_ms FROM tallymq_relay WHERE owner = 'server' "
-                + "ORDER BY until_ms DESC LIMIT 8";
+        String query = "SELECT producer_group, token, until_ms FROM tallymq_relay "
+                + "WHERE owner IN ('server', 'instance') ORDER BY until_ms DESC LIMIT 8";
         return sql.rows(query).stream()
                 .map(row -> new Server(row.text(0), row.number(1), row.number(2)))
                 .toList();
@@ -36,6 +38,9 @@ public record Lineage(Sql sql, String own) {
         } else {
             touch("server", serverRow(own));
         }
+        if (!Identity.instanceOf(own).isEmpty()) {
+            touch("instance", instanceRow(own));
+        }
     }
 
     /** Records for {@code tallymq doctor} that a check was about another database. */
@@ -46,19 +51,28 @@ public record Lineage(Sql sql, String own) {
     /** Returns whether this database is the one that a half message names, or its successor. */
     public boolean holds(String named, long preparedMs) throws SQLException {
         String adopted = "SELECT 1 FROM tallymq_relay WHERE producer_group = ? AND until_ms >= ?";
-        if (own.equals(named) || sql.exists(adopted, "adopted " + named, preparedMs)) {
+        // An id without an instance stands for every instance of its server.
+        if (own.startsWith(named) || named.startsWith(own) || sql.exists(adopted, "adopted " + named, preparedMs)) {
             return true;
         }
-        String succeeds = """
-                SELECT 1 FROM tallymq_relay AS named WHERE producer_group = ? AND until_ms >= ? AND NOT EXISTS
-                  (SELECT 1 FROM tallymq_relay AS later
-                    WHERE later.owner = 'server' AND later.token > named.until_ms AND later.token <= ?)""";
+        if (own.startsWith(Identity.ofServer(named))) {
+            return wasPrimary("instance", instanceRow(named), preparedMs);
+        }
         String ranBeside = """
                 SELECT 1 FROM tallymq_relay AS own, tallymq_relay AS named
                 WHERE own.producer_group = ? AND named.producer_group = ? AND own.token <= named.until_ms""";
         return own.regionMatches(0, named, 0, NAME_DIGITS)
-                && sql.exists(succeeds, serverRow(named), preparedMs - HEARTBEAT_GAP_MS_MAX, preparedMs)
+                && wasPrimary("server", serverRow(named), preparedMs)
                 && (!sql.exists(ranBeside, serverRow(own), serverRow(named)) || hasReturned());
+    }
+
+    /** Returns whether the heartbeats show a server or an instance, and no later one, as the primary at that time. */
+    private boolean wasPrimary(String kind, String row, long preparedMs) throws SQLException {
+        String query = """
+                SELECT 1 FROM tallymq_relay AS named WHERE producer_group = ? AND until_ms >= ? AND NOT EXISTS
+                  (SELECT 1 FROM tallymq_relay AS later
+                    WHERE later.owner = ? AND later.token > named.until_ms AND later.token <= ?)""";
+        return sql.exists(query, row, preparedMs - HEARTBEAT_GAP_MS_MAX, kind, preparedMs);
     }
 
     /** Detects a failback: another server took over from this MySQL server, which has since stopped replicating. */
@@ -98,6 +112,14 @@ public record Lineage(Sql sql, String own) {
     }
 
     private static String serverRow(String id) {
-        return "server " + id.substring(0, NAME_DIGITS) + " " + id.substring(NAME_DIGITS);
+        return "server " + serverHashes(id);
+    }
+
+    private static String instanceRow(String id) {
+        return "instance " + serverHashes(id) + " " + Identity.instanceOf(id);
+    }
+
+    private static String serverHashes(String id) {
+        return id.substring(0, NAME_DIGITS) + " " + Identity.ofServer(id).substring(NAME_DIGITS);
     }
 }
