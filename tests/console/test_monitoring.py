@@ -41,7 +41,7 @@ def test_the_map_shows_flows_and_failures_and_its_switches_work(console, cluster
             tally.publish("orders", {"number": number})
         for message in tally.receive("orders", group="billing", limit=3):
             message.ack()
-        for message in tally.receive("orders", group="mail", limit=3):
+        for message in tally.receive("orders", group="mail-to-customers-in-europe-and-elsewhere", limit=3):
             message.reject("no address")
     reload_until(console, "/console/map", console.main.locator(".notice", has_text="Consumer group mail"))
     console.shows("Without a group", "billing")
@@ -62,7 +62,7 @@ def test_the_map_shows_flows_and_failures_and_its_switches_work(console, cluster
     console.click("Pause deliveries")
     console.page.set_viewport_size({"width": 1001, "height": 800})
     is_cut = "each => each.scrollHeight > each.clientHeight + 1 || each.scrollWidth > each.clientWidth + 1"
-    assert not any(each.evaluate(is_cut) for each in console.main.locator(".box, .box .state").all())
+    assert not any(each.evaluate(is_cut) for each in console.main.locator(".box, .box .state, .box .name").all())
     console.check("map-with-several-states")
     console.click("Resume group billing")
     console.click("Resume deliveries")
@@ -84,5 +84,5 @@ def test_the_overview_charts_the_traffic_and_reports_a_lost_node_without_a_reloa
     cluster.nodes[2].kill()
     expect(console.row("node-3")).to_contain_text("down", timeout=120_000)
     console.shows("node-3 does not answer: node-2 has no connection to it", "Start it, or see its log")
-    console.shows("acknowledged, without node-3")
+    console.shows("The rates lack node-3")
     console.check("overview")

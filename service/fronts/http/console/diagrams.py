@@ -14,10 +14,13 @@ GROUPS_MAX = 8
 BOX_HEIGHT = 108
 LINE_HEIGHT = 16
 BOX_GAP = 12
-"""In pixels, as in monitoring.css. A box is higher by a line for each line of its states after the first."""
+"""In pixels, as in monitoring.css. The lowest box has two lines for its name, and one for its states."""
 LINES_MAX = 8
-LINE_CHARACTERS = 18
+STATE_CHARACTERS = 18
+NAME_CHARACTERS = 11
 """What a line holds in the narrowest box."""
+NAME_LENGTH_MAX = 40
+"""As in dependency_map.html."""
 
 
 class Edge(NamedTuple):
@@ -40,7 +43,7 @@ class Diagram(NamedTuple):
     omitted: int
     """Groups beyond `GROUPS_MAX`."""
     lines: int
-    """How many lines each box has for its states."""
+    """How many lines each box has, besides two for its name."""
 
 
 def diagrams(topics: Sequence[Vertex], part: str = "") -> list[Diagram]:
@@ -87,7 +90,8 @@ def _diagram(topics: list[Vertex], groups: set[Vertex]) -> Diagram:
 
 
 def _lines_of(vertex: Vertex) -> int:
-    return sum(len(textwrap.wrap(state, LINE_CHARACTERS)) for state in vertex.states)
+    name_lines = len(textwrap.wrap(vertex.name[:NAME_LENGTH_MAX], NAME_CHARACTERS))
+    return max(name_lines - 2, 0) + sum(len(textwrap.wrap(state, STATE_CHARACTERS)) for state in vertex.states)
 
 
 def _edges(sources: list[Vertex], targets: list[Vertex], middles: Mapping[Vertex, int]) -> list[Edge]:
