@@ -109,3 +109,8 @@ async def test_an_emptied_last_page_of_dead_letters_leads_to_the_first(tab):
     for link in (await tab.walk(first, r'href="([^"]*dead-letters/delete[^"]*id=[^"]*)"', "Next page"))[1]:
         await (await tab.form(link.replace("&amp;", "&"))).submit()
     assert (await tab.send(f"GET {second.replace('&amp;', '&')}")).headers["Location"] == first
+
+
+async def test_an_empty_first_page_of_dead_letters_says_so(tab):
+    await reset(tab, "earliest")
+    assert "No dead letters" in await tab.text(url("dead-letters", **LETTERS))
