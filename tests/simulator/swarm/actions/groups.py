@@ -1,6 +1,9 @@
 """What operators do to consumer groups: settings, resets, dead letters and deletion."""
 
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.broker_logic.database_relations import Database
+from tallymq.proto.broker_logic.group_claims import Claim
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.txn.model import commands as c
 from tallymq.txn.model.types import QueueTarget, Reset
 from tests.simulator.swarm.actions.client import Client, action
@@ -38,6 +41,18 @@ async def pause_group(client: Client) -> None:
     await client.admin("UpdateGroup", name=name, options={"paused": True})
     await client.pause(1)
     await client.admin("UpdateGroup", name=name, options={"paused": False})
+
+
+@action("group settings", 0.2, c.UpdateGroup)
+async def exclude_and_move(client: Client) -> None:
+    """Let two databases run side by side, and then give the group to one of them."""
+    group = client.group()
+    topic = client.topic()
+    tokens = {Database("sqlite", name, name * 32): b"" for name in "12"}
+    for database in [*tokens] * 3:
+        verdict = await client.simple.claim_group(SYSTEM, topic, group, Claim(database, token=tokens[database]), 0)
+        tokens[database] = verdict.token
+    await client.admin("MoveGroup", group=group, database=client.chance.choice("12") * 32)
 
 
 @action("filters", 0.5, c.UpdateGroup)
