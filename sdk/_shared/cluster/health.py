@@ -482,7 +482,7 @@ def _handler_conflicts(cluster_view: Survey) -> Iterator[Finding]:
 def _database_conflicts(cluster_view: Survey) -> Iterator[Finding]:
     leader = cluster_view.leader(0)
     for conflict in leader[0].report.database_conflicts if leader else ():
-        action = "Stop the consumers on the database that should not have the group, or give them another group."
+        action = "Give a copy its own group, or move the group to the database that should have it."
         yield Finding("groups", PROBLEM, conflict.group, conflict.message, action)
 
 
