@@ -24,6 +24,7 @@ from tallymq.proto.broker_logic.database_rivals import KEPT_MS, RETURN_MS, Rival
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.handler_conflicts import CONFLICTS_MAX, printable
 from tallymq.proto.broker_logic.validation import (
+    LIMIT_MAX,
     NAME_BYTES_MAX,
     WAIT_MS_MAX,
     check_database,
@@ -301,6 +302,11 @@ class GroupClaims:
             if (len(found.rivals.stays) > 1 or found.rivals.exclusions) and (problems := found.problems(now_ms))
         ]
         return sorted(conflicts, key=lambda each: (each.group, each.topic))[:CONFLICTS_MAX]
+
+
+def moved_topics(has_waited: dict[str, bool]) -> list[str]:
+    """Return the topics of a `MoveGroupReply`, from the result of `GroupClaims.move`."""
+    return [topic for topic in has_waited if has_waited[topic]][:LIMIT_MAX]
 
 
 def verdict_without_leader(info: GroupInfo | None, topic: str, claim: Claim, now_ms: int) -> Verdict:

@@ -37,7 +37,7 @@ from tallymq.proto.broker_logic import (
 )
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import filter_of
-from tallymq.proto.broker_logic.group_claims import GroupClaims
+from tallymq.proto.broker_logic.group_claims import GroupClaims, moved_topics
 from tallymq.proto.broker_logic.group_options import check_update, hold_command, update_of
 from tallymq.proto.broker_logic.groups import (
     GroupSettings,
@@ -417,7 +417,7 @@ class Admin:
         has_waited = self._claims.move(request.group, request.database, self._state.now_ms)
         for topic in has_waited:
             store_exclusions(self._state, self._claims, request.group, topic)
-        return pb.MoveGroupReply(topics=[topic for topic in has_waited if has_waited[topic]])
+        return pb.MoveGroupReply(topics=moved_topics(has_waited))
 
     def _group(self, name: str) -> GroupInfo:
         check_name(name, "name")

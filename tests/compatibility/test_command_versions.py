@@ -61,7 +61,8 @@ def test_changing_a_field_to_its_default_needs_the_version_of_the_field(commands
     updates = {path: command for path, command in commands.items() if hasattr(command, "changed")}
     assert machine_version([updates["UpdateGroup.options.dead_letters_kept_ms"]]) == 12
     for path, command in updates.items():
-        to_default = replace(empty(type(command)), changed=(path.rpartition(".")[2],))
+        # `changed` names a field of the command or of its options, and none of a struct inside an option.
+        to_default = replace(empty(type(command)), changed=(path.split(".")[:3][-1],))
         assert machine_version([to_default]) == machine_version([command]), path
 
 

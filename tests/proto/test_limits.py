@@ -294,6 +294,7 @@ LENGTH_MAX = {
     "DeleteRetainedMessageRequest.name": batches.KEY_BYTES_MAX,
     "ListDelayedMessagesRequest.after": delayed.PLACE.size,
     "ListUnfinishedMessagesRequest.after": unfinished.PLACE.size,
+    "MoveGroupRequest.database": 48,
     "Shipment.rows": ROWS_BYTES_MAX,
     "IdempotentBatch.request_id": request_ids.REQUEST_ID_BYTES_MAX,
     "JoinRequest.certificate_request": joining.REQUEST_BYTES_MAX,

@@ -4293,7 +4293,7 @@ type MoveGroupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the group. [name, 1 to 255 bytes]
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// The id of the database, as in the waiting consumers' log and in `DatabaseConflict`. [hex digits, 32 or 48 bytes]
+	// The id of the database, as in the waiting consumers' log and in `DatabaseConflict`. [text, 32 to 48 bytes]
 	Database      string `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4346,7 +4346,8 @@ func (x *MoveGroupRequest) GetDatabase() string {
 // The group runs on the database.
 type MoveGroupReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The topics on which its consumers have waited until now. [0 to 100,000 elements; name, 1 to 255 bytes]
+	// The topics on which its consumers have waited until now; the first by name.
+	// [0 to 1,000 elements; name, 1 to 255 bytes]
 	Topics        []string `protobuf:"bytes,1,rep,name=topics,proto3" json:"topics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -6,7 +6,7 @@ import asyncio
 
 import structlog
 
-from tallymq.proto.broker_logic.group_claims import Claim, DatabaseConflict, GroupClaims, Verdict
+from tallymq.proto.broker_logic.group_claims import Claim, DatabaseConflict, GroupClaims, Verdict, moved_topics
 from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
@@ -59,7 +59,7 @@ class DatabaseClaims:
         has_waited = self._claims.move(group, database, self._now_ms)
         for topic in has_waited:
             await self._store(group, topic)
-        if moved := [topic for topic in has_waited if has_waited[topic]]:
+        if moved := moved_topics(has_waited):
             log.info("moved a group to another database", group=group, database=database, by=principal.name)
         return moved
 
