@@ -12,6 +12,14 @@ REAPPLIED_SENDS = (
     "What their handlers publish keeps its ids, so the next inbox skips it, even if its body has changed. A Python "
     "handler that starts a saga, or publishes with `batch=`, is rolled back, with a dead letter `repair held`."
 )
+WITHOUT_REAPPLY = (
+    "An inbox applies only the messages that it has no row for, even after later ones of their keys. If the handler "
+    "sets a state, apply all of them again (--reapply), or that state may go back."
+)
+RANGE_EFFECTS = (
+    "The group stays where it is. The range's finished messages come after those that are in the topic now.",
+    "Dead letters of the range that were deleted are delivered again too. Those that are still listed stay there.",
+)
 
 
 def other_pauses(resumed_topic: str, paused_topics: Sequence[str], *, is_group_paused: bool) -> str:

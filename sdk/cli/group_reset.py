@@ -10,10 +10,12 @@ from typing import Any, NamedTuple
 
 import click
 
-from tallymq._shared.group_changes import REAPPLIED_SENDS, reset_effects, reset_impact
+from tallymq._base.formats import counted
+from tallymq._shared.group_changes import RANGE_EFFECTS, REAPPLIED_SENDS, WITHOUT_REAPPLY, reset_effects, reset_impact
 from tallymq._shared.impacts import Impact
 from tallymq.admin import GroupReset, GroupStatus
 from tallymq.cli.command import Command, Run, pass_run, yes_option
+from tallymq.cli.exits import Exit
 from tallymq.cli.failure import required
 from tallymq.cli.plan import confirm_plan
 from tallymq.cli.printer import Column, Item, Printer, item_of, renamed
@@ -66,6 +68,7 @@ def reset_item(reset: GroupReset) -> Item:
     "--reapply", is_flag=True, help="Make inboxes apply the replayed messages again, instead of skipping them."
 )
 @click.option("--until", metavar="TIME|OFFSET", help="With --reapply: only the messages before this position.")
+@click.option("--include-overtaken", is_flag=True, help="With --until: even after later messages of their keys.")
 @click.option("--dry-run", is_flag=True, help="Print the plan and change nothing.")
 @yes_option
 @pass_run
@@ -77,23 +80,28 @@ def reset(
     queue: int | None,
     reapply: bool,
     until: str | None,
+    include_overtaken: bool,
     dry_run: bool,
     yes: bool,
 ) -> None:
     """Move the group NAME to another position on TOPIC. Its consumers may keep running.
 
     Messages before the position count as done. Those from it on are delivered again, even dead letters.
+    With --until the group stays where it is, and gets only the finished messages of that range again.
 
     TIME is `2h ago`, `2031-05-06 07:08` (local time), `2031-05-06T07:08:09Z`, or Unix seconds or milliseconds. A number
     of up to nine digits is an offset; write a larger one as `offset:N`.
     """
     given: dict[str, Any] = {"queue": queue, "reapply": reapply, "operator": _user(), **_target(to, queue, "--to")}
     if until is not None:
-        given |= _bound(until, queue)
+        given |= {"include_overtaken": include_overtaken, **_bound(until, queue)}
+    elif include_overtaken:
+        raise click.UsageError("--include-overtaken needs --until.")
     for each in (name, topic):
         required(each, writes=yes and not dry_run)
     if yes and not dry_run:
-        _print(run.printer, name, run.writer.reset_group(name, topic, **given), dry_run=False)
+        _say_effects(run, name, run.writer.reset_group(name, topic, dry_run=True, **given))
+        _finish(run.printer, name, run.writer.reset_group(name, topic, **given))
         return
     if dry_run:
         _show(run, run.printer, name, run.reader.reset_group(name, topic, dry_run=True, **given))
@@ -109,7 +117,18 @@ def reset(
         done = run.writer.skip_as_planned(name, plan.reset, queue, given["operator"], dry_run=False)
     else:
         done = run.writer.reset_group(name, topic, **given)
-    _print(run.printer, name, done, dry_run=False)
+    _finish(run.printer, name, done)
+
+
+def _finish(printer: Printer, name: str, done: GroupReset) -> None:
+    _print(printer, name, done, dry_run=False)
+    if overtaken := sum(each.overtaken for each in done.queues):
+        printer.say(
+            f"{counted(overtaken, 'message')} of the range were left out, because their keys have got new messages "
+            "meanwhile. Do not repeat this command, which would apply the others again. `tallymq reconcile` lists them "
+            "as lost, and delivers them with --repair --include-overtaken."
+        )
+        raise click.exceptions.Exit(Exit.PARTLY_DONE)
 
 
 class _Plan(NamedTuple):
@@ -136,7 +155,14 @@ def _plan(run: Run, name: str, topic: str, given: dict[str, Any], earlier: _Plan
 def _show(run: Run, printer: Printer, name: str, plan: GroupReset) -> None:
     """Print a dry run and, for people, what its counts mean."""
     _print(printer, name, plan, dry_run=True)
-    if printer.for_programs:
+    if not printer.for_programs:
+        _say_effects(run, name, plan)
+
+
+def _say_effects(run: Run, name: str, plan: GroupReset) -> None:
+    if plan.until:
+        for effect in RANGE_EFFECTS:
+            run.printer.say(effect)
         return
     dead_letters = 0
     has_filter = False
@@ -151,7 +177,7 @@ def _show(run: Run, printer: Printer, name: str, plan: GroupReset) -> None:
 
 def _dead_letters(status: GroupStatus, plan: GroupReset) -> int:
     """Count the group's dead letters on the queues where it goes back."""
-    rewound = {each.queue for each in plan.queues if each.replayed}
+    rewound = {each.queue for each in plan.queues if each.replayed and not plan.until}
     return sum(each.dead_letters for each in status.queues if each.topic == plan.topic and each.queue in rewound)
 
 
@@ -184,22 +210,20 @@ def _print(printer: Printer, group: str, done: GroupReset, *, dry_run: bool) -> 
     if printer.for_programs:
         printer.one({"group": group, **reset_item(done), "dry_run": dry_run, "queues": queues}, ())
         return
+    if done.until:
+        verb = "Would apply" if dry_run else "Applying"
+        # The count includes dead letters, redriven copies and what a filter leaves out.
+        count = f"up to {counted(done.replayed, 'message')} of {done.topic}"
+        printer.heading(f"{verb} {count} again for {group}, from {done.to} until {done.until}.")
+        printer.say(REAPPLIED_SENDS)
+        return
     if queues:
         printer.table(queues, PLAN_COLUMNS)
     verb = "Would reset" if dry_run else "Reset"
     counts = f"{done.replayed:,} messages replayed, at most {done.skipped:,} skipped"
     printer.heading(f"{verb} {group} on {done.topic} to {done.to}: {counts}.")
     if done.reapply:
-        _print_reapplied(printer, done)
-    elif done.replayed:
-        printer.say("Consumers with an inbox skip the messages that they have applied, unless you add --reapply.")
-
-
-def _print_reapplied(printer: Printer, done: GroupReset) -> None:
-    if done.until:
-        # A repeated request has no plan to count from. The count includes redriven copies, which add nothing.
-        count = f" (up to {sum(each.reapplied for each in done.queues):,})" if done.queues else ""
-        printer.say(f"Consumers with an inbox apply the messages before {done.until} again{count}, and skip the rest.")
-    else:
         printer.say("Consumers with an inbox apply the replayed messages again.")
-    printer.say(REAPPLIED_SENDS)
+        printer.say(REAPPLIED_SENDS)
+    elif done.replayed:
+        printer.say(WITHOUT_REAPPLY)

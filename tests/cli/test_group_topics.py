@@ -92,21 +92,32 @@ def test_start_says_what_becomes_of_the_dead_letters(tallymq, server):
 
 
 BOUNDED = ("group", "reset", "stock", "orders", "--to", "10", "--until", "40", "--reapply", "--yes")
+RANGE = admin.GroupReset(topic="orders", to="offset 10", reapply=True, replayed=30, until="offset 40")
 
 
 def test_a_bounded_reset_counts_what_is_applied_again_and_says_that_ids_stay(tallymq, server):
-    reset = admin.GroupReset(topic="orders", reapply=True, replayed=42, until="offset 40")
-    server.will("ResetGroup", admin.ResetGroupReply(reset=reset, queues=[{"replayed": 42, "reapplied": 30}]))
-    said = tallymq(*BOUNDED).err
-    assert "before offset 40 again (up to 30)" in said
-    assert "publish keeps its ids" in said
-    assert server.asked["ResetGroup"][-1].until_offset == 40
+    server.will("ResetGroup", admin.ResetGroupReply(reset=RANGE, queues=[{"replayed": 30, "reapplied": 30}]))
+    done = tallymq(*BOUNDED, "--include-overtaken")
+    assert "up to 30 messages of orders again for stock, from offset 10 until offset 40" in done.out
+    assert "publish keeps its ids" in done.err
+    assert "that were deleted are delivered again too" in done.err
+    assert (server.asked["ResetGroup"][-1].until_offset, server.asked["ResetGroup"][-1].include_overtaken) == (40, True)
 
 
-def test_a_node_that_would_ignore_the_bound_gets_only_a_dry_run(tallymq, server):
-    server.will("ResetGroup", admin.ResetGroupReply(reset=admin.GroupReset(topic="orders", reapply=True)))
-    assert "UPGRADE_UNFINISHED" in tallymq(*BOUNDED).err
-    assert [each.dry_run for each in server.asked["ResetGroup"]] == [True]
+def test_a_bounded_reset_that_has_left_messages_out_is_partly_done(tallymq, server):
+    server.will("ResetGroup", admin.ResetGroupReply(reset=RANGE, queues=[{"replayed": 30, "overtaken": 2}]))
+    done = tallymq(*BOUNDED)
+    assert done.code == 7
+    assert "2 messages of the range were left out" in done.err
+
+
+def test_yes_skips_no_warning_of_a_reset(tallymq, server):
+    server.will("ResetGroup", admin.ResetGroupReply(reset={"topic": "clicks", "replayed": 9}, queues=[{"replayed": 9}]))
+    server.will("GetGroup", admin.GetGroupReply(group={"queues": [{"topic": "clicks", "dead_letters": 2}]}))
+    said = tallymq("group", "reset", "shop", "clicks", "--to", "earliest", "--yes").err
+    assert "Up to 2 dead letters" in said
+    assert "that were deleted are delivered again too" in said
+    assert "that state may go back" in said
 
 
 def test_a_confirmed_reset_to_the_end_stops_where_its_plan_did(tallymq, server, monkeypatch):

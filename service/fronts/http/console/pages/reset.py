@@ -3,7 +3,7 @@
 import secrets
 
 from tallymq._base.formats import counted, time_text
-from tallymq._shared.group_changes import REAPPLIED_SENDS, reset_effects, reset_impact, trimmed_warning
+from tallymq._shared.group_changes import REAPPLIED_SENDS, WITHOUT_REAPPLY, reset_effects, reset_impact, trimmed_warning
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.service.fronts.http.console.pages.groups import get_group, group_address, subject_of
@@ -87,7 +87,11 @@ async def _ask_reset(visit: Visit) -> Prompt:
     has_filter |= bool(group.options.tags or group.options.where)
     # The position of one queue names that queue itself.
     queues = "" if request.HasField("queue") else f" on {counted(len(reply.queues), 'queue')}"
-    inboxes = f"apply them again. {REAPPLIED_SENDS}" if request.reapply else "skip those that they have applied."
+    inboxes = (
+        f"apply them again. {REAPPLIED_SENDS}"
+        if request.reapply
+        else f"skip those that they have applied. {WITHOUT_REAPPLY}"
+    )
     plan = [
         f"The group moves to {reset.to}{queues}.",
         f"It gets {counted(reset.replayed, 'message')} again, and inboxes {inboxes}",

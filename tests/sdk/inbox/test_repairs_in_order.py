@@ -1,0 +1,168 @@
+"""No repair and no reapplied range puts an old message after a newer one of its key, unless the operator says so."""
+
+import pytest
+
+from tallymq.admin._reconcile import ledger
+from tallymq.exceptions import OutOfRange
+from tallymq.proto.broker_logic import reapplying
+from tests.support.sdk.banks import ask
+from tests.support.sdk.inbox import on_both
+
+pytestmark = pytest.mark.sample(1, rest="long")
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
+    monkeypatch.setattr(ledger, "PAGE", 2)
+    monkeypatch.setattr(reapplying, "LIMIT_MAX", 2)
+
+
+def send(receiver, *numbers):
+    """The last digit of a number is its key."""
+    return [receiver.send(each, key=f"k{each % 10}")[0] for each in numbers]
+
+
+def applied(receiver):
+    """Let the group finish, and return what it has applied since the last call, in order."""
+    receiver.consume()
+    numbers = [each for (each,) in ask(receiver.path, "SELECT n FROM effect ORDER BY rowid")]
+    receiver.execute("DELETE FROM effect")
+    return numbers
+
+
+def of_key(numbers, key):
+    return [each for each in numbers if each % 10 == key]
+
+
+def reapply(receiver, offset, until_offset, **options):
+    name = receiver.name
+    return receiver.admin.reset_group(name, name, offset=offset, until_offset=until_offset, reapply=True, **options)
+
+
+@on_both
+def test_a_repair_leaves_out_what_a_later_message_has_overtaken(receiver):
+    ids = send(receiver.create(order="key"), 1, 2, 3, 11)
+    applied(receiver)
+    receiver.lose(*ids[:3])
+    send(receiver, 12)
+
+    found = receiver.reconcile(repair=True)
+
+    assert (found.lost, found.repaired, found.overtaken, found.is_consistent) == (3, 1, 2, False)
+    assert applied(receiver) == [12, 3]
+    assert receiver.reconcile(repair=True, include_overtaken=True).is_consistent
+    assert applied(receiver) == [1, 2]
+
+
+def test_lost_messages_of_one_key_do_not_overtake_each_other_across_pages_and_added_queues(receiver):
+    ids = send(receiver.create(order="key"), 1, 2, 3, 11, 12, 13)
+    applied(receiver)
+    receiver.admin.update_topic(receiver.name, queues=4)
+    ids += send(receiver, 21, 22, 23)
+    applied(receiver)
+    receiver.lose(*ids)
+
+    assert receiver.reconcile(repair=True).repaired == 9
+
+    again = applied(receiver)
+    assert [of_key(again, key) for key in (1, 2, 3)] == [[1, 11, 21], [2, 12, 22], [3, 13, 23]]
+
+
+def test_a_topic_without_key_order_repairs_all(receiver):
+    first, _ = send(receiver.create(), 1, 11)
+    applied(receiver)
+    receiver.lose(first)
+    assert receiver.reconcile(repair=True).repaired == 1
+
+
+@on_both
+def test_an_overtaken_range_is_refused_before_anything_changes(receiver):
+    send(receiver.create(order="key"), 1, 2, 3, 13)
+    applied(receiver)
+
+    with pytest.raises(OutOfRange, match="overtaken"):
+        reapply(receiver, 0, 3)
+
+    assert receiver.admin.describe_group(receiver.name).lag == 0
+    assert receiver.reconcile().is_consistent
+    reapply(receiver, 0, 3, include_overtaken=True)
+    assert applied(receiver) == [1, 2, 3]
+
+
+@on_both
+def test_a_range_delivers_nothing_outside_it_and_keeps_the_order_of_its_keys(receiver):
+    ids = send(receiver.create(order="key"), 4, 1, 2, 11, 21, 12, 5)
+    receiver.rejected = {4, 5}
+    applied(receiver)
+    receiver.rejected = set()
+    receiver.admin.delete_dead_letters(receiver.name, receiver.name, message_id=ids[-1])
+
+    done = reapply(receiver, 1, 6)
+
+    again = applied(receiver)
+    assert (done.replayed, len(again)) == (5, 5)
+    assert [of_key(again, 1), of_key(again, 2)] == [[1, 11, 21], [2, 12]]
+    assert receiver.reconcile().lost == 0
+    receiver.admin.reset_group(receiver.name, receiver.name, offset=1)
+    assert applied(receiver) == [5], "a later reset applies no message of the range twice"
+
+
+def test_a_range_keeps_the_filter_and_leaves_dead_letters_and_unread_messages_alone(receiver):
+    receiver.create()
+    receiver.admin.create_group(receiver.name, topic=receiver.name, tags="wanted")
+    receiver.send(0, 1, tag="wanted")
+    receiver.send(2, tag="other")
+    receiver.rejected = {1}
+    applied(receiver)
+    receiver.rejected = set()
+    receiver.send(3, tag="wanted")
+
+    reapply(receiver, 0, 4)
+
+    assert applied(receiver) == [3, 0]
+    assert len(receiver.admin.list_dead_letters(receiver.name, receiver.name)) == 1
+
+
+def test_an_unfinished_message_of_the_range_overtakes_the_finished_ones_of_its_key(receiver):
+    send(receiver.create(order="key"), 1)
+    applied(receiver)
+    send(receiver, 11)
+    with pytest.raises(OutOfRange, match="overtaken"):
+        reapply(receiver, 0, 2)
+
+
+def epochs(receiver, count):
+    found = []
+    for message in receiver.tally.receive(receiver.name, group=receiver.name, limit=count):
+        found.append(bool(message.replay_epoch))
+        message.ack()
+    return found
+
+
+def test_an_epoch_without_a_bound_ends_where_the_group_has_read(receiver):
+    send(receiver.create(), 0, 1)
+    applied(receiver)
+    send(receiver, 2)
+    # The group has read further than it now stands.
+    receiver.reset()
+    receiver.reset(reapply=True)
+    assert epochs(receiver, 3) == [True, True, False]
+
+
+def test_an_epoch_covers_the_waiting_copy_of_a_message_that_it_reapplies(receiver):
+    send(receiver.create(), 0)
+    receiver.rejected = {0}
+    applied(receiver)
+    receiver.rejected = set()
+    receiver.admin.redrive_dead_letters(receiver.name, receiver.name)
+    receiver.reset(reapply=True)
+    assert applied(receiver) == [0]
+
+
+def test_a_group_that_was_created_again_reapplies_what_its_inbox_knows(receiver):
+    send(receiver.create(), 0, 1)
+    applied(receiver)
+    receiver.admin.delete_group(receiver.name)
+    receiver.admin.create_group(receiver.name)
+    receiver.reset(reapply=True)
+    assert applied(receiver) == [0, 1]
