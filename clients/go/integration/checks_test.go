@@ -86,6 +86,10 @@ func TestChecksDecideOnlyWhatTheDatabaseProves(t *testing.T) {
 		if d.driver == "sqlite" {
 			afterFailover = inDoubt
 		}
+		ofTwin := inDoubt
+		if d.driver != "sqlite" && d.driver != "mysql" {
+			ofTwin = rolledBack // PostgreSQL has no instances.
+		}
 		xact := []*pb.Header{{Name: "tallymq-pg-xact", Value: []byte("1/1/1/1")}}
 		cases := []struct {
 			name      string
@@ -101,6 +105,7 @@ func TestChecksDecideOnlyWhatTheDatabaseProves(t *testing.T) {
 			{"another database", &pb.Record{Database: 9, DatabaseServer: 9}, false, inDoubt},
 			{"a copy without heartbeats", &pb.Record{Database: own, DatabaseServer: 9}, false, inDoubt},
 			{"a copy beside its original", &pb.Record{Database: own, DatabaseServer: beside}, false, inDoubt},
+			{"another instance", &pb.Record{Database: own, DatabaseServer: server, DatabaseInstance: 9}, false, ofTwin},
 			{"the predecessor", &pb.Record{Database: own, DatabaseServer: predecessor}, false, afterFailover},
 			{"adopted", &pb.Record{Database: adopted, DatabaseServer: adopted}, false, rolledBack},
 			{"for a check function", &pb.Record{Database: 1}, false, inDoubt},
