@@ -98,8 +98,8 @@ def _topics_and_groups(cli: NotingCli) -> None:
     cli.note("group reset workers jobs --to earliest --dry-run")
     cli.note("group reset workers jobs --to earliest --yes")
     cli.note("group reset workers jobs --to earliest --until 1 --reapply --dry-run")
-    cli.note("group start successors jobs --like workers --dry-run", until=succeeds)
-    cli.note("group start successors jobs --like workers", until=succeeds)
+    cli.note("group start successors jobs --like workers --dry-run", "--tags", "t", until=succeeds)
+    cli.note("group start successors jobs --like workers", "--tags", "t", until=succeeds)
     cli.note("group resume workers")
 
 

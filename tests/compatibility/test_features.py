@@ -14,7 +14,7 @@ from tests.compatibility.directories import PHASES
 from tests.compatibility.endpoint import Endpoint
 from tests.compatibility.feature_scenario import ENDPOINT_PORT, HOST, SOURCE
 from tests.compatibility.http_client import Api
-from tests.compatibility.releases import cases, recording_id, recordings, run_python
+from tests.compatibility.releases import VERSION_0_11, cases, is_since, recording_id, recordings, run_python
 from tests.support.clocks import clock_at
 from tests.support.releases import LATEST_RELEASE
 from tests.support.waiting import wait_for
@@ -126,7 +126,8 @@ def check_that_every_feature_continues(archive, tmp_path, *, from_backup):
                 waits = notes[tenant]["waits"]
                 batches_and_waits.check_work(administrator, f"{tenant}-waits", waits, is_restored=from_backup)
             if "turns" in notes[tenant]:  # Recorded since 0.8.0.
-                turns.check_work(administrator, f"{tenant}-turns", notes[tenant]["turns"])
+                is_refunded = is_since(archive, VERSION_0_11)
+                turns.check_work(administrator, f"{tenant}-turns", notes[tenant]["turns"], is_refunded=is_refunded)
             if "departures" in notes[tenant]:  # Recorded since 0.9.0.
                 departures.check_work(administrator, f"{tenant}-left", notes[tenant]["departures"])
             if "replays" in notes[tenant]:  # Recorded since 0.11.0.

@@ -23,10 +23,13 @@ def leave_work(administrator: Cli, name: str, pending_s: int) -> dict:
     return {"beside": administrator.run(f"topic show {name}-beside")}
 
 
-def check_work(administrator: Cli, name: str, notes: dict) -> None:
-    """Check it after `pending_s`, and before a day has passed."""
+def check_work(administrator: Cli, name: str, notes: dict, *, is_refunded: bool) -> None:
+    """Check it after `pending_s`, and before a day has passed. Since 0.11.0, an expired lease `is_refunded`."""
     beside = administrator.run(f"topic show {name}-beside")
     assert recorded_part(beside, notes["beside"]) == notes["beside"]
     with calls(administrator) as call:
         messages = [next_lease(call, name, name, max_messages=1)[0] for _ in range(3)]
-    assert [(message.body, message.attempt) for message in messages] == [(b"new", 1), (b"due", 1), (b"leased", 2)]
+    in_turn = [(b"new", 1), (b"due", 1)]
+    expected = [(b"leased", 1), *in_turn] if is_refunded else [*in_turn, (b"leased", 2)]
+    found = [(message.body, message.attempt) for message in messages]
+    assert found == expected, found
