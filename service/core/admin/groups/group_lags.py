@@ -20,6 +20,7 @@ from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup, Unpr
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import (
     group_lags,
     group_wait_ms,
@@ -27,6 +28,7 @@ from tallymq.service.core.queries.replica_queries import (
     shards_of,
     topic_queues,
 )
+from tallymq.service.core.survey import ask_each
 from tallymq.service.observability.logs import LogThrottle
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.model.answers import GroupQueueInfo, QueueInfo, TopicInfo
@@ -204,8 +206,12 @@ class GroupLags:
         topic = self._cluster.find_topic(lag.topic)
         if not lag.drain_ms or topic is None:
             return lag
+
+        async def wait_ms_on(shard: Shard) -> int:
+            return await self._cluster.query(group_wait_ms, shard, topic, lag.group)
+
         # A shard that does not answer leaves the estimate as it is.
-        waits, _ = await self._cluster.query_each(group_wait_ms, shards_of(self._cluster, topic), topic, lag.group)
+        waits, _ = await ask_each(wait_ms_on, shards_of(self._cluster, topic))
         return lag.waiting(max(waits.values(), default=0))
 
     @contextmanager

@@ -40,6 +40,7 @@ async def _list(visit: Visit) -> View | Done:
         **selection_of(visit), after=visit.parsed("after", parsing.place, b""), limit=ROWS
     )
     reply = await across_queues(visit.admin.browse_dead_letters, request, visit.principal)
+    assert isinstance(reply, pb.BrowseDeadLettersReply), "the reply type of the call"
     if visit.text("after") and not reply.dead_letters and not reply.next:
         # The last page has been emptied, but earlier ones may not be.
         return Done(url("dead-letters", **visit.kept(*SELECTION)))
