@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 
+from tallymq import Tally
 from tallymq.admin._reconcile import comparing
 from tallymq.databases import schema
 from tallymq.proto.broker_logic import trace
@@ -42,8 +43,10 @@ def kinds(found):
 @on_both
 def test_the_keys_of_delayed_messages_and_of_those_in_doubt_are_matched(receiver, sender):
     receiver.create(2).send(0, 1, 2, 3, 4, delay=timedelta(hours=1))
-    receiver.tally.prepare(receiver.name, "", keys=["k5"])
-    found = compared(receiver, sender, *(f"k{each}" for each in range(7)))
+    with Tally(receiver.url, service=receiver.name) as silent:
+        silent.check(receiver.name)(lambda _half: None)
+        silent.prepare(receiver.name, "", keys=["k5"])
+        found = compared(receiver, sender, *(f"k{each}" for each in range(7)))
     assert (kinds(found), found.pending, found.on_the_way) == ({"k6": "unsent"}, 6, None)
 
 

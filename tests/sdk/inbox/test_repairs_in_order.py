@@ -109,7 +109,8 @@ def test_a_range_delivers_nothing_outside_it_and_keeps_the_order_of_its_keys(rec
 
 def test_a_range_keeps_the_filter_and_leaves_dead_letters_and_unread_messages_alone(receiver):
     receiver.create()
-    receiver.admin.create_group(receiver.name, topic=receiver.name, tags="wanted")
+    receiver.admin.create_group(receiver.name)
+    receiver.admin.update_group(receiver.name, topic=receiver.name, tags="wanted")
     receiver.send(0, 1, tag="wanted")
     receiver.send(2, tag="other")
     receiver.rejected = {1}

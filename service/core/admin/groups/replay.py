@@ -65,9 +65,8 @@ class ReplayAdmin:
             return ResetResult(await self._until_finished(group, earlier), [])
         topic = self._cluster.topic(request.topic)
         plans = as_planned(request, await self._plan(request, topic, request.target))
-        plans = with_epoch_ends(
-            plans, can_spare_unread=is_supported(self._cluster, metadata, REDELIVERY_CHECKS_VERSION)
-        )
+        is_upgraded = is_supported(self._cluster, metadata, REDELIVERY_CHECKS_VERSION)
+        plans = with_epoch_ends(plans, can_spare_unread=is_upgraded)
         if request.bound:
             require_support(self._cluster, metadata, REDELIVERY_CHECKS_VERSION)
             plans = bounded(plans, await self._plan(request, topic, request.bound))
@@ -118,12 +117,12 @@ class ReplayAdmin:
         return plans
 
     async def _refuse_overtaken(self, topic: TopicInfo, planned: PendingReset) -> None:
+        async def objection_of(shard: Shard) -> str:
+            return await self._cluster.query_leader(check_ranges, shard, topic, planned)
+
         shards = {topic.queue_shards[each.queue] for each in planned.targets}
-        found = await self._ask_leaders(
-            shards, lambda shard: self._cluster.query_leader(check_ranges, shard, topic, planned)
-        )
-        if reason := max(found):
-            raise overtaken(reason)
+        if objection := max(await self._ask_leaders(shards, objection_of)):
+            raise overtaken(objection)
 
     async def _ask_leaders[Answer](
         self, shards: Iterable[int], ask: Callable[[Shard], Awaitable[Answer]]

@@ -1,0 +1,59 @@
+"""A reapplied range arrives once and in order, although every node is killed while it is appended."""
+
+import asyncio
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import UTC, datetime
+
+import pytest
+
+from tallymq import AsyncTally, Tally, TallyError
+from tests.support.nodes import Cluster
+from tests.support.waiting import wait_for
+
+pytestmark = pytest.mark.soak
+
+COUNT, KEYS = 10_000, 50
+
+
+async def fill(url):
+    """Give each key its numbers in ascending order."""
+    async with AsyncTally(url) as tally:
+        for first in range(0, COUNT, KEYS):
+            await asyncio.gather(*(tally.publish("orders", first + key, key=str(key)) for key in range(KEYS)))
+
+
+def test_a_range_outlives_its_caller_and_its_leaders(tmp_path):
+    with Cluster.create(tmp_path, node_count=3, settings={"shards": 2}) as cluster, ThreadPoolExecutor(1) as pool:
+        cluster.start()
+        with Tally(cluster.url) as tally:
+            admin = tally.admin
+
+            def stored():
+                with suppress(TallyError):
+                    return sum(each.next_offset for each in admin.describe_topic("orders").queues)
+                return 0
+
+            admin.create_topic("orders", queues=2, order="key")
+            asyncio.run(fill(cluster.url))
+            admin.create_group("stock")
+            admin.reset_group("stock", "orders", to="latest")
+
+            options = {"to": "earliest", "until": datetime.now(UTC), "reapply": True, "include_overtaken": True}
+            pool.submit(admin.reset_group, "stock", "orders", **options)
+            seen = wait_for("the first page", lambda: (count := stored()) > COUNT and count, pause_s=0.001)
+            for node in cluster.nodes:
+                node.kill()
+            assert seen < 2 * COUNT, "the kill came too late"
+            cluster.start()
+            wait_for("the last page", lambda: stored() >= 2 * COUNT)
+            wait_for("the end of the reset", lambda: admin.describe_group("stock").group.resets[-1].finished)
+            assert stored() == 2 * COUNT
+
+            by_key = defaultdict(list)
+            for message in tally.receive("orders", group="stock", limit=COUNT):
+                assert message.replay_epoch
+                by_key[message.key].append(message.json())
+                message.ack()
+            assert by_key == {str(key): list(range(key, COUNT, KEYS)) for key in range(KEYS)}
