@@ -176,6 +176,14 @@ async def test_each_check_names_the_database_of_its_own_transaction(stub):
         assert await failure(prepare(stub, message(), database=database)) == ("MALFORMED_REQUEST", True)
 
 
+@pytest.mark.parametrize(("body_bytes", "instance"), [(0, "a" * 16), (RECORD_BYTES_MAX - 35, "")], ids=["fits", "full"])
+async def test_a_check_names_the_instance_if_the_message_has_room_for_it(stub, body_bytes, instance):
+    await prepare(stub, message(bytes(body_bytes)), database="f" * 32, database_instance="a" * 16, **SOON)
+    check = await checks(stub).read()
+    assert check.database == "f" * 32
+    assert check.database_instance == instance
+
+
 async def test_an_abandoned_prepare_is_rolled_back_through_its_request_id(node, stub):
     await create_topic(node.admin, "ordered", ordered=True)
     options = {"request_id": "r", "database": "f" * 32, "check_after_ms": 3_600_000}
