@@ -8,6 +8,7 @@ from collections.abc import Generator
 from dataclasses import dataclass, replace
 
 from tallymq._db.errors import codes
+from tallymq._db.source_tables import quoted
 from tallymq._db.steps import Rows, Statement, number, text
 from tallymq._db.tables import NO_SUCH_TABLE
 from tallymq.exceptions import ConfigurationError
@@ -71,12 +72,6 @@ class Column:
     def is_time(self) -> bool:
         """Whether it holds dates or timestamps."""
         return self.type.startswith(("date", "timestamp"))
-
-
-def quoted(dialect: str, name: str) -> str:
-    """Quote a validated name, which may be qualified."""
-    quote = "`" if dialect == "mysql" else '"'
-    return ".".join(f"{quote}{part}{quote}" for part in name.split("."))
 
 
 def columns_of(dialect: str, table: str) -> Generator[Statement, Rows, list[Column]]:

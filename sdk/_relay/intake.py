@@ -12,13 +12,13 @@ from dataclasses import replace
 from tallymq._base.records import Outgoing
 from tallymq._db.background_sql import BackgroundSql
 from tallymq._db.reach import Reach
+from tallymq._db.source_tables import quoted
 from tallymq._db.steps import Rows, Statement
 from tallymq._outbox import reading
 from tallymq._outbox.fallback import holding_topics, may_hold_keys, refresh_order
 from tallymq._outbox.pacing import Pacing
 from tallymq._produce.engine import Engine
 from tallymq._relay import moving, registration
-from tallymq._relay.catalog import quoted
 from tallymq._relay.encoding import Rejection
 from tallymq._relay.holding import free_positions
 from tallymq._relay.layout import TableLayout, layout_of

@@ -19,8 +19,6 @@ from tallymq._relay import restores
 from tallymq._relay.identity import Epoch
 
 PIECE_LENGTH = 255
-TABLES_MAX = 1_000
-"""The most source tables that are listed."""
 OF_TABLE = "(source_table = ? OR source_table BETWEEN ? AND ?)"
 """Selects a table's own row and its notes, with the parameters of `keys_of`. In key order, its own row comes first."""
 
@@ -59,12 +57,6 @@ def notes_of(pieces: Iterable[object]) -> Notes | None:
     """Join and parse the pieces of a table's notes. Raises msgspec.DecodeError if they were damaged."""
     joined = "".join(map(text, pieces))
     return msgspec.json.decode(joined, type=Notes) if joined else None
-
-
-def tables() -> Generator[Statement, Rows, list[str]]:
-    """Return the names of the tables that relays have drained."""
-    sql = "SELECT source_table FROM tallymq_intake WHERE REPLACE(source_table, ' ', '') = source_table ORDER BY 1"
-    return [text(name) for (name,) in (yield Statement(f"{sql} LIMIT {TABLES_MAX}")).rows]
 
 
 def find(table: str) -> Generator[Statement, Rows, Registration | None]:

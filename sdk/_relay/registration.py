@@ -8,6 +8,7 @@ from collections.abc import Generator, Sequence
 from dataclasses import replace
 
 from tallymq._db.identity import identify
+from tallymq._db.source_tables import tables
 from tallymq._db.steps import Rows, Statement
 from tallymq._outbox.rows import begin_watched
 from tallymq._relay import restores
@@ -15,7 +16,7 @@ from tallymq._relay.catalog import columns_of, home_schema
 from tallymq._relay.epochs import continued_epochs, first_epochs
 from tallymq._relay.identity import Epoch
 from tallymq._relay.layout import TableLayout
-from tallymq._relay.notes import Notes, Registration, find, tables, write
+from tallymq._relay.notes import Notes, Registration, find, write
 from tallymq.databases import schema
 
 log = logging.getLogger("tallymq.relay")

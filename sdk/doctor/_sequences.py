@@ -9,9 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
+from tallymq._db.source_tables import quoted, tables
 from tallymq._db.steps import Rows, Statement, is_readable, number, text
-from tallymq._relay.catalog import quoted
-from tallymq._relay.notes import tables
 from tallymq._relay.table import MESSAGES
 from tallymq.doctor._finding import Finding, Findings
 

@@ -7,25 +7,25 @@ in that order, so a message that moves on meanwhile is seen twice rather than mi
 from collections.abc import AsyncIterator, Generator
 from functools import partial
 
+from tallymq._db import source_tables
 from tallymq._db.access import OwnConnection
 from tallymq._db.background_sql import Make
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_missing_table
 from tallymq._db.visibility import require_unfiltered
 from tallymq._pruning.pruning import Call
-from tallymq._relay import notes
-from tallymq._relay.catalog import quoted
-from tallymq._relay.table import MESSAGES, table_of
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2 as pb
+
+MESSAGES = "tallymq_messages"
 
 
 async def outbox_doubt(sender: OwnConnection, topic: str) -> str:
     """Return why the sender's database may still hold a message for the topic, or "" if it holds none."""
     try:
-        relayed = await _unless_missing(sender, lambda _: notes.tables()) or []
+        relayed = await _unless_missing(sender, lambda _: source_tables.tables()) or []
         # A table of the user's own may name its topics in any way, so each of its rows counts.
-        tables = {table_of(each).name: "" for each in relayed}
+        tables = dict.fromkeys(relayed, "")
         tables |= {
             MESSAGES: topic,
             "tallymq_rejected": "" if set(relayed) - {MESSAGES} else topic,
@@ -49,9 +49,9 @@ async def _unless_missing[Result](sender: OwnConnection, make: Make[Result]) -> 
 
 
 def _has_row(table: str, topic: str, dialect: str) -> Generator[Statement, Rows, bool]:
-    name = quoted(dialect, table)
+    name = source_tables.quoted(dialect, table)
     condition = " WHERE topic = ?" if topic else ""
-    found = yield Statement(f"SELECT 1 FROM {name}{condition} LIMIT 1", [topic] if topic else [])  # noqa: S608 - validated
+    found = yield Statement(f"SELECT 1 FROM {name}{condition} LIMIT 1", [topic] if topic else [])  # noqa: S608 - quoted
     if not found.rows:
         yield from require_unfiltered(dialect, name)
     return bool(found.rows)

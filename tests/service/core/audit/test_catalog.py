@@ -30,7 +30,7 @@ OMITTED = {
     "excluded",
     *("source", "tls_ca", "tls_certificate", "tls_key", "credential", "sealed_secrets", "session", "pause_ms"),
     *("token", "certificate_request", "format_version", "format_version_max", "has_joined", "machine_version"),
-    *("topic_id", "offsets", "planned_offsets", "caller_time_ms", "is_retention_explicit"),
+    *("topic_id", "offsets", "following", "planned_offsets", "caller_time_ms", "is_retention_explicit"),
     *("dry_run", "request_id", "after", "limit", "redrive", "digest", "created_ms", "secret", "sealed_secret"),
     *("owner", "is_orphaned", "holds_messages", "left_ms", "is_idle", "filter_setter", "inherited_filter_ms"),
     *("own_name", "own_id"),
