@@ -17,6 +17,13 @@ from tests.compatibility.internals import Rpc
 from tests.compatibility.schemas import schema_facts
 
 PROGRAM = ("-m", "tests.compatibility.surface_peers")
+RETIRED = ("group_queues", "mqtt.check_client", "mqtt.find_levels", "mqtt.retain", "since_acknowledgement_ms")
+"""The calls and queries that the last release served only for the release before it."""
+
+
+def is_retired(fact: str) -> bool:
+    """Return whether a recorded fact describes a call that no supported node makes."""
+    return fact.startswith("peer ") and fact.split()[2] in RETIRED
 
 
 def peer_calls(folder: Path) -> dict:

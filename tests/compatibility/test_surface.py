@@ -17,6 +17,7 @@ from tests.compatibility.releases import cases, recordings, run_python
 from tests.compatibility.schemas import schema_facts
 from tests.compatibility.surface_declared import command, python_object
 from tests.compatibility.surface_observed import json_shape, metrics
+from tests.compatibility.surface_peers import is_retired
 from tests.support.nodes import Node
 from tests.support.paths import ROOT
 from tests.support.releases import LATEST_RELEASE, RELEASES
@@ -39,7 +40,7 @@ def current(tmp_path_factory):
 
 @pytest.mark.long
 def test_everything_that_a_release_offered_is_still_there(current):
-    released = load(SURFACES[-1])
+    released = {name: fact for name, fact in load(SURFACES[-1]).items() if not is_retired(name)}
     broken = {name: found for name, fact in released.items() if (found := breaks({name: fact}, current))}
     assert [broken[name] for name in broken.keys() - SURFACE] == []
     assert SURFACE.keys() - broken == set()
