@@ -158,7 +158,7 @@ async function stop({ stack, close, isStopLimited }: Service): Promise<void> {
 }
 
 async function main(): Promise<void> {
-  // On these stacks, the suite's senders begin their transactions on a bare connection, where the client cannot see them.
+  // On these stacks, the suite's senders begin on a bare connection, where the client sees no transaction.
   const isBare = ["driver", "drizzle"].includes(process.argv[2] ?? "");
   emit("hello", { lacks: ["retry_policy", ...(isBare ? ["own_transactions"] : [])] });
   let service: Service | undefined;

@@ -191,7 +191,7 @@ test("a handler's own rollback of a host's Knex transaction makes a dead letter"
 });
 
 for (const stack of ["knex", "drizzle"]) {
-  test(`\`send\` is refused in a host's ${stack} transaction, and not in a joined context that outlives it`, async (t) => {
+  test(`\`send\` is refused in a host's ${stack} transaction, and not in a context that outlives it`, async (t) => {
     const service = await Service.create(t, stack);
     const app = await startWithHost(service);
     const tally = app.get(Tally);

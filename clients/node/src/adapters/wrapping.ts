@@ -1,4 +1,4 @@
-// No ORM has a hook around the callback of a transaction, so an adapter wraps the method on the object that it is given.
+// No ORM has a hook around the callback of a transaction, so an adapter wraps the method of the object that it gets.
 
 export type Method = (...parameters: unknown[]) => unknown;
 
