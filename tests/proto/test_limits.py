@@ -23,6 +23,7 @@ from tallymq.proto.broker_logic import (
     handler_conflicts,
     purges,
     quotas,
+    reconciliation,
     requests,
     resets,
     retry_now,
@@ -227,6 +228,7 @@ LIST_MAX = {
     **{f"{rpc}Request.more_message_ids": dead_letters.MORE_IDS_MAX
        for rpc in ("RedriveDeadLetters", "RedriveUnlessOvertaken", "DiscardDeadLetters")},
     "RedeliverMessagesRequest.offsets": validation.LIMIT_MAX,
+    "RedeliverMessagesRequest.following": reconciliation.FOLLOWING_MAX,
     "Record.keys": batches.SEARCH_KEYS_MAX, "Record.headers": batches.HEADERS_MAX,
     "RecordBatch.records": validation.RECORDS_MAX, "BatchHeader.record_lengths": validation.RECORDS_MAX,
     "BatchHeader.delivery_times_ms": validation.RECORDS_MAX, "PublishRequest.batches": batches.BATCHES_MAX,
