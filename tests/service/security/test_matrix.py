@@ -68,7 +68,7 @@ def test_another_tenant_cannot_tell_what_exists(world, path):
 
 @pytest.mark.parametrize("path", PATHS)
 def test_a_client_cannot_name_its_own_principal(world, path):
-    names = ("principal", "tallymq-principal", "x-forwarded-user", "x-remote-user", "x509_common_name")
+    names = ("principal", "tallymq-principal", "x-auth-request-user", "x-remote-user", "x509_common_name")
     claims = [*((name, "root") for name in names), (SUPERVISOR_HEADER.lower(), "secret root 127.0.0.1 https")]
     (row,) = [each for each in ROWS if each.rpc == "Admin.ListNodes"]
     key_id = world.credentials["administrator"].partition(":")[0]
