@@ -6,6 +6,7 @@ The `*_pb2*` stubs are generated and committed; `make stubs` regenerates them.
 - Internal schemas: `hello.proto`, `raft.proto`, `snapshot.proto` and `relay.proto` between nodes, and
   `replicated.proto` in the log. `frames.proto` reads the native API without parsing batches, and `rocketmq.proto` is a
   part of RocketMQ's protocol.
+- `light` frames the messages of the light transport.
 - Errors and limits: `refusals` is the error table, and `bounds` has the limits that clients must know.
 - Records: `headers`, `slices` of batches, `backup_records`, and what marks the messages of `sagas`.
 - Ids and queues: `derived_ids`, `request_ids`, `key_hashes`, and `favoured_queues` for messages without a key.

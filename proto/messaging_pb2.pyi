@@ -361,7 +361,7 @@ class ProduceRequest(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., publish: _Optional[_Union[PublishRequest, _Mapping]] = ..., prepare: _Optional[_Union[PrepareRequest, _Mapping]] = ..., decide: _Optional[_Union[DecideRequest, _Mapping]] = ..., piggyback: _Optional[_Union[DecideRequest, _Mapping]] = ..., piggyback_correlation: _Optional[int] = ...) -> None: ...
 
 class ProduceReply(_message.Message):
-    __slots__ = ("correlation", "publish", "prepare", "decide", "refusal", "piggyback", "piggyback_correlation", "accepts_piggyback")
+    __slots__ = ("correlation", "publish", "prepare", "decide", "refusal", "piggyback", "piggyback_correlation", "accepts_piggyback", "light")
     CORRELATION_FIELD_NUMBER: _ClassVar[int]
     PUBLISH_FIELD_NUMBER: _ClassVar[int]
     PREPARE_FIELD_NUMBER: _ClassVar[int]
@@ -370,6 +370,7 @@ class ProduceReply(_message.Message):
     PIGGYBACK_FIELD_NUMBER: _ClassVar[int]
     PIGGYBACK_CORRELATION_FIELD_NUMBER: _ClassVar[int]
     ACCEPTS_PIGGYBACK_FIELD_NUMBER: _ClassVar[int]
+    LIGHT_FIELD_NUMBER: _ClassVar[int]
     correlation: int
     publish: PublishReply
     prepare: PrepareReply
@@ -378,7 +379,22 @@ class ProduceReply(_message.Message):
     piggyback: DecideReply
     piggyback_correlation: int
     accepts_piggyback: bool
-    def __init__(self, correlation: _Optional[int] = ..., publish: _Optional[_Union[PublishReply, _Mapping]] = ..., prepare: _Optional[_Union[PrepareReply, _Mapping]] = ..., decide: _Optional[_Union[DecideReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., piggyback: _Optional[_Union[DecideReply, _Mapping]] = ..., piggyback_correlation: _Optional[int] = ..., accepts_piggyback: bool = ...) -> None: ...
+    light: LightOffer
+    def __init__(self, correlation: _Optional[int] = ..., publish: _Optional[_Union[PublishReply, _Mapping]] = ..., prepare: _Optional[_Union[PrepareReply, _Mapping]] = ..., decide: _Optional[_Union[DecideReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., piggyback: _Optional[_Union[DecideReply, _Mapping]] = ..., piggyback_correlation: _Optional[int] = ..., accepts_piggyback: bool = ..., light: _Optional[_Union[LightOffer, _Mapping]] = ...) -> None: ...
+
+class LightOffer(_message.Message):
+    __slots__ = ("host", "port", "grpc_port", "client_port", "ticket")
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    PORT_FIELD_NUMBER: _ClassVar[int]
+    GRPC_PORT_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_PORT_FIELD_NUMBER: _ClassVar[int]
+    TICKET_FIELD_NUMBER: _ClassVar[int]
+    host: str
+    port: int
+    grpc_port: int
+    client_port: int
+    ticket: str
+    def __init__(self, host: _Optional[str] = ..., port: _Optional[int] = ..., grpc_port: _Optional[int] = ..., client_port: _Optional[int] = ..., ticket: _Optional[str] = ...) -> None: ...
 
 class Refusal(_message.Message):
     __slots__ = ("code", "name", "message", "hint", "definite", "retryable", "leader_address", "time_ms", "retry_after_ms", "topic")

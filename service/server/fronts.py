@@ -9,6 +9,7 @@ from typing import Protocol
 
 import structlog
 
+from tallymq.proto.light import PRODUCE_PATH
 from tallymq.service.auth.reloading import FileGroup
 from tallymq.service.config.addresses import grpc_keys
 from tallymq.service.config.settings import SUPERVISOR_SECRET, ServerSettings
@@ -19,6 +20,8 @@ from tallymq.service.features.interface import Feature
 from tallymq.service.fronts.grpc.server import GrpcFront
 from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.fronts.http.pages import Pages
+from tallymq.service.fronts.native.light.front import LightFront
+from tallymq.service.fronts.native.light.offers import Offers
 from tallymq.service.fronts.native.services import native_services
 from tallymq.service.fronts.rocketmq.service import rocketmq_service
 from tallymq.service.fronts.simple.service import simple_service
@@ -28,6 +31,8 @@ FILES_PER_HTTP_REQUEST = 2
 """Its connection, and one for unfinished handshakes or a supervisor's connection to a node."""
 HTTP_REQUESTS_MIN = 32
 """Allowed even if gRPC takes all open files: they fit in `OWN_FILES_MAX`."""
+LIGHT_CONNECTIONS_MIN = 32
+"""The same for the light transport."""
 
 log = structlog.get_logger("tallymq.service")
 
@@ -54,26 +59,33 @@ class Front(Protocol):
 def build_fronts(settings: ServerSettings, pages: Pages) -> tuple[GrpcFront, HttpFront, list[Front]]:
     """Return the gRPC front, whose address identifies the server to clients, the HTTP front, and all fronts."""
     features = [each for each in FEATURES if each.front_setting and each.front_setting.of(settings)]
-    connections, http_files = _share_files(settings, features)
+    connections, http_files, light_connections = _share_files(settings, features)
     each = max(connections["connections_max"] // len(grpc_keys(settings)), 1)
-    services = [*native_services(settings), simple_service(settings), rocketmq_service(settings)]
+    offers = Offers()
+    services = [*native_services(settings, offers), simple_service(settings), rocketmq_service(settings)]
     grpc_front = GrpcFront(settings, services, each)
     requests = http_requests_within(settings, http_files)
     secret = os.environ.get(SUPERVISOR_SECRET, "")
     # A supervisor listens on `listen_http` for all its nodes.
     http_front = HttpFront(replace(settings, listen_http=None) if secret else settings, pages, requests, secret)
-    optional = []
+    optional: list[Front] = []
+    # A gateway may stand behind a balancer, and its clients reach no node directly.
+    if not settings.gateway:
+        light = LightFront(settings, offers, light_connections, lambda: (grpc_front.address, http_front.api_address))
+        http_front.websockets[PRODUCE_PATH] = light.serve
+        optional.append(light)
     for feature in features:
         share = connections[feature.connections_setting.key] if feature.connections_setting else 0
         optional.append(feature.load("front.front").build(settings, share, http_front.websockets))
     return grpc_front, http_front, [grpc_front, *optional, http_front, *_rocketmq_tls(settings, each)]
 
 
-def _share_files(settings: ServerSettings, features: Sequence[Feature]) -> tuple[dict[str, int], int]:
-    """Return the connections that fit the limit of open files, by setting, and the files that remain for HTTP.
+def _share_files(settings: ServerSettings, features: Sequence[Feature]) -> tuple[dict[str, int], int, int]:
+    """Return what fits the limit of open files: connections by setting, files for HTTP, and light connections.
 
     gRPC comes first in a shortage, unless a feature has connections too: then all are cut in proportion. A feature's
     connections include the margins of a pool, above its setting, if there are files for them all.
+    The light transport comes last, because its clients can stay on gRPC.
     """
     limits = {"connections_max": settings.connections_max}
     limits |= {limit.key: limit.of(settings) for each in features if (limit := each.connections_setting)}
@@ -90,7 +102,10 @@ def _share_files(settings: ServerSettings, features: Sequence[Feature]) -> tuple
     http_files = files - sum(shares.values())
     if available == with_margins:
         shares |= {key: limits[key] + margin for key, margin in margins.items()}
-    return shares, http_files
+    spare = raise_file_limit(with_margins + ceiling(settings.connections_max)) - with_margins
+    # A quarter is left for the pool's margins.
+    light_connections = min(settings.connections_max, max(spare * 3 // 4, LIGHT_CONNECTIONS_MIN))
+    return shares, http_files, light_connections
 
 
 def _rocketmq_tls(settings: ServerSettings, connections: int) -> list[Front]:

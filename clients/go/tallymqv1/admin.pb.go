@@ -8791,7 +8791,7 @@ type Connection struct {
 	Server string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
 	// The client's HOST:PORT. [text, 1 to 64 bytes]
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	// Such as grpc, http, mqtt or rocketmq. [text, 1 to 64 bytes]
+	// Such as grpc, light, http, mqtt or rocketmq. [text, 1 to 64 bytes]
 	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// Who made its latest call; empty = anonymous. [text, 0 to 255 bytes]
 	User string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`

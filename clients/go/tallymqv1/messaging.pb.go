@@ -2396,8 +2396,10 @@ type ProduceReply struct {
 	PiggybackCorrelation uint64 `protobuf:"varint,7,opt,name=piggyback_correlation,json=piggybackCorrelation,proto3" json:"piggyback_correlation,omitempty"`
 	// Set in the first reply of a stream if the server takes ProduceRequest.piggyback.
 	AcceptsPiggyback bool `protobuf:"varint,8,opt,name=accepts_piggyback,json=acceptsPiggyback,proto3" json:"accepts_piggyback,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Set in the first reply of a gRPC stream if the client may move to the light transport.
+	Light         *LightOffer `protobuf:"bytes,9,opt,name=light,proto3" json:"light,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ProduceReply) Reset() {
@@ -2501,6 +2503,13 @@ func (x *ProduceReply) GetAcceptsPiggyback() bool {
 	return false
 }
 
+func (x *ProduceReply) GetLight() *LightOffer {
+	if x != nil {
+		return x.Light
+	}
+	return nil
+}
+
 type isProduceReply_Reply interface {
 	isProduceReply_Reply()
 }
@@ -2533,6 +2542,90 @@ func (*ProduceReply_Decide) isProduceReply_Reply() {}
 
 func (*ProduceReply_Refusal) isProduceReply_Reply() {}
 
+// Offers a cheaper transport for the Produce stream to TallyMQ's own libraries; see clients/native-protocol.md. Other
+// clients ignore it.
+type LightOffer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The IP address of the node's HTTP listener; 0.0.0.0 or :: if that listens on all addresses. [text, 2 to 45 bytes]
+	Host string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
+	// The port of that listener. [port, 1 to 65,535]
+	Port uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	// The port of the node's gRPC listener. A client that has dialled another is behind a mapping. [port, 1 to 65,535]
+	GrpcPort uint32 `protobuf:"varint,3,opt,name=grpc_port,json=grpcPort,proto3" json:"grpc_port,omitempty"`
+	// The port that this stream came from. A client whose socket has another is behind a proxy. [port, 1 to 65,535]
+	ClientPort uint32 `protobuf:"varint,4,opt,name=client_port,json=clientPort,proto3" json:"client_port,omitempty"`
+	// Printable ASCII for the header `tallymq-ticket`. Only this process takes it, and only from this client's host.
+	// [text, 1 to 255 bytes]
+	Ticket        string `protobuf:"bytes,5,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LightOffer) Reset() {
+	*x = LightOffer{}
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LightOffer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LightOffer) ProtoMessage() {}
+
+func (x *LightOffer) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LightOffer.ProtoReflect.Descriptor instead.
+func (*LightOffer) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *LightOffer) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *LightOffer) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *LightOffer) GetGrpcPort() uint32 {
+	if x != nil {
+		return x.GrpcPort
+	}
+	return 0
+}
+
+func (x *LightOffer) GetClientPort() uint32 {
+	if x != nil {
+		return x.ClientPort
+	}
+	return 0
+}
+
+func (x *LightOffer) GetTicket() string {
+	if x != nil {
+		return x.Ticket
+	}
+	return ""
+}
+
 // An error.
 type Refusal struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2564,7 +2657,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[32]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2576,7 +2669,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[32]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2589,7 +2682,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{32}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Refusal) GetCode() string {
@@ -2678,7 +2771,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[33]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2690,7 +2783,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[33]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2703,7 +2796,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{33}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SessionRequest) GetRequest() isSessionRequest_Request {
@@ -2772,7 +2865,7 @@ type SessionHello struct {
 
 func (x *SessionHello) Reset() {
 	*x = SessionHello{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[34]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2784,7 +2877,7 @@ func (x *SessionHello) String() string {
 func (*SessionHello) ProtoMessage() {}
 
 func (x *SessionHello) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[34]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2797,7 +2890,7 @@ func (x *SessionHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionHello.ProtoReflect.Descriptor instead.
 func (*SessionHello) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{34}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SessionHello) GetProducerGroup() string {
@@ -2858,7 +2951,7 @@ type CheckAnswer struct {
 
 func (x *CheckAnswer) Reset() {
 	*x = CheckAnswer{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[35]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +2963,7 @@ func (x *CheckAnswer) String() string {
 func (*CheckAnswer) ProtoMessage() {}
 
 func (x *CheckAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[35]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +2976,7 @@ func (x *CheckAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAnswer.ProtoReflect.Descriptor instead.
 func (*CheckAnswer) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{35}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CheckAnswer) GetCheck() uint64 {
@@ -2925,7 +3018,7 @@ type SessionReply struct {
 
 func (x *SessionReply) Reset() {
 	*x = SessionReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[36]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3030,7 @@ func (x *SessionReply) String() string {
 func (*SessionReply) ProtoMessage() {}
 
 func (x *SessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[36]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3043,7 @@ func (x *SessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReply.ProtoReflect.Descriptor instead.
 func (*SessionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{36}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SessionReply) GetReply() isSessionReply_Reply {
@@ -3016,7 +3109,7 @@ type SessionWelcome struct {
 
 func (x *SessionWelcome) Reset() {
 	*x = SessionWelcome{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[37]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3028,7 +3121,7 @@ func (x *SessionWelcome) String() string {
 func (*SessionWelcome) ProtoMessage() {}
 
 func (x *SessionWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[37]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3041,7 +3134,7 @@ func (x *SessionWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionWelcome.ProtoReflect.Descriptor instead.
 func (*SessionWelcome) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{37}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SessionWelcome) GetNode() string {
@@ -3085,7 +3178,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[38]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3097,7 +3190,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[38]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3110,7 +3203,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{38}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Check) GetCheck() uint64 {
@@ -3199,7 +3292,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[39]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3211,7 +3304,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[39]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3224,7 +3317,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{39}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SubscribeRequest) GetCorrelation() uint64 {
@@ -3391,7 +3484,7 @@ type SubscribeStart struct {
 
 func (x *SubscribeStart) Reset() {
 	*x = SubscribeStart{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[40]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3496,7 @@ func (x *SubscribeStart) String() string {
 func (*SubscribeStart) ProtoMessage() {}
 
 func (x *SubscribeStart) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[40]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3509,7 @@ func (x *SubscribeStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeStart.ProtoReflect.Descriptor instead.
 func (*SubscribeStart) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{40}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SubscribeStart) GetConsumerGroup() string {
@@ -3542,7 +3635,7 @@ type Handler struct {
 
 func (x *Handler) Reset() {
 	*x = Handler{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[41]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3554,7 +3647,7 @@ func (x *Handler) String() string {
 func (*Handler) ProtoMessage() {}
 
 func (x *Handler) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[41]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3567,7 +3660,7 @@ func (x *Handler) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Handler.ProtoReflect.Descriptor instead.
 func (*Handler) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{41}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Handler) GetName() string {
@@ -3607,7 +3700,7 @@ type HandlerConflict struct {
 
 func (x *HandlerConflict) Reset() {
 	*x = HandlerConflict{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[42]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3619,7 +3712,7 @@ func (x *HandlerConflict) String() string {
 func (*HandlerConflict) ProtoMessage() {}
 
 func (x *HandlerConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[42]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3632,7 +3725,7 @@ func (x *HandlerConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandlerConflict.ProtoReflect.Descriptor instead.
 func (*HandlerConflict) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{42}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *HandlerConflict) GetConsumerGroup() string {
@@ -3694,7 +3787,7 @@ type Credit struct {
 
 func (x *Credit) Reset() {
 	*x = Credit{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[43]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3706,7 +3799,7 @@ func (x *Credit) String() string {
 func (*Credit) ProtoMessage() {}
 
 func (x *Credit) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[43]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3719,7 +3812,7 @@ func (x *Credit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credit.ProtoReflect.Descriptor instead.
 func (*Credit) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{43}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Credit) GetRecords() uint32 {
@@ -3775,7 +3868,7 @@ type SubscribeReply struct {
 
 func (x *SubscribeReply) Reset() {
 	*x = SubscribeReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3787,7 +3880,7 @@ func (x *SubscribeReply) String() string {
 func (*SubscribeReply) ProtoMessage() {}
 
 func (x *SubscribeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3800,7 +3893,7 @@ func (x *SubscribeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeReply.ProtoReflect.Descriptor instead.
 func (*SubscribeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{44}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SubscribeReply) GetCorrelation() uint64 {
@@ -3961,7 +4054,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3973,7 +4066,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3986,7 +4079,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{45}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Delivery) GetTopic() string {
@@ -4187,7 +4280,7 @@ type FetchRequest struct {
 
 func (x *FetchRequest) Reset() {
 	*x = FetchRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4199,7 +4292,7 @@ func (x *FetchRequest) String() string {
 func (*FetchRequest) ProtoMessage() {}
 
 func (x *FetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4212,7 +4305,7 @@ func (x *FetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchRequest.ProtoReflect.Descriptor instead.
 func (*FetchRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{46}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FetchRequest) GetConsumerGroup() string {
@@ -4317,7 +4410,7 @@ type FetchReply struct {
 
 func (x *FetchReply) Reset() {
 	*x = FetchReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4329,7 +4422,7 @@ func (x *FetchReply) String() string {
 func (*FetchReply) ProtoMessage() {}
 
 func (x *FetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4342,7 +4435,7 @@ func (x *FetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchReply.ProtoReflect.Descriptor instead.
 func (*FetchReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{47}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FetchReply) GetDeliveries() []*Delivery {
@@ -4369,7 +4462,7 @@ type ClaimFilterRequest struct {
 
 func (x *ClaimFilterRequest) Reset() {
 	*x = ClaimFilterRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4474,7 @@ func (x *ClaimFilterRequest) String() string {
 func (*ClaimFilterRequest) ProtoMessage() {}
 
 func (x *ClaimFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4487,7 @@ func (x *ClaimFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimFilterRequest.ProtoReflect.Descriptor instead.
 func (*ClaimFilterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{48}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ClaimFilterRequest) GetConsumerGroup() string {
@@ -4434,7 +4527,7 @@ type ClaimFilterReply struct {
 
 func (x *ClaimFilterReply) Reset() {
 	*x = ClaimFilterReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4446,7 +4539,7 @@ func (x *ClaimFilterReply) String() string {
 func (*ClaimFilterReply) ProtoMessage() {}
 
 func (x *ClaimFilterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4459,7 +4552,7 @@ func (x *ClaimFilterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimFilterReply.ProtoReflect.Descriptor instead.
 func (*ClaimFilterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{49}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{50}
 }
 
 // A broadcast read: long-polls all queues of a topic without a group or leases. The broker stores nothing about it.
@@ -4490,7 +4583,7 @@ type ReadRequest struct {
 
 func (x *ReadRequest) Reset() {
 	*x = ReadRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4595,7 @@ func (x *ReadRequest) String() string {
 func (*ReadRequest) ProtoMessage() {}
 
 func (x *ReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4608,7 @@ func (x *ReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRequest.ProtoReflect.Descriptor instead.
 func (*ReadRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{50}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReadRequest) GetTopic() string {
@@ -4598,7 +4691,7 @@ type ReadReply struct {
 
 func (x *ReadReply) Reset() {
 	*x = ReadReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4610,7 +4703,7 @@ func (x *ReadReply) String() string {
 func (*ReadReply) ProtoMessage() {}
 
 func (x *ReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4623,7 +4716,7 @@ func (x *ReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadReply.ProtoReflect.Descriptor instead.
 func (*ReadReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{51}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReadReply) GetDeliveries() []*Delivery {
@@ -4673,7 +4766,7 @@ type LeasedRange struct {
 
 func (x *LeasedRange) Reset() {
 	*x = LeasedRange{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4685,7 +4778,7 @@ func (x *LeasedRange) String() string {
 func (*LeasedRange) ProtoMessage() {}
 
 func (x *LeasedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4698,7 +4791,7 @@ func (x *LeasedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeasedRange.ProtoReflect.Descriptor instead.
 func (*LeasedRange) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{52}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *LeasedRange) GetTopic() string {
@@ -4752,7 +4845,7 @@ type AcknowledgeRequest struct {
 
 func (x *AcknowledgeRequest) Reset() {
 	*x = AcknowledgeRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[53]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4764,7 +4857,7 @@ func (x *AcknowledgeRequest) String() string {
 func (*AcknowledgeRequest) ProtoMessage() {}
 
 func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[53]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4777,7 +4870,7 @@ func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgeRequest.ProtoReflect.Descriptor instead.
 func (*AcknowledgeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{53}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *AcknowledgeRequest) GetConsumerGroup() string {
@@ -4820,7 +4913,7 @@ type NegativeAcknowledgeRequest struct {
 
 func (x *NegativeAcknowledgeRequest) Reset() {
 	*x = NegativeAcknowledgeRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[54]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4832,7 +4925,7 @@ func (x *NegativeAcknowledgeRequest) String() string {
 func (*NegativeAcknowledgeRequest) ProtoMessage() {}
 
 func (x *NegativeAcknowledgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[54]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4845,7 +4938,7 @@ func (x *NegativeAcknowledgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NegativeAcknowledgeRequest.ProtoReflect.Descriptor instead.
 func (*NegativeAcknowledgeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{54}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NegativeAcknowledgeRequest) GetConsumerGroup() string {
@@ -4901,7 +4994,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[55]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4913,7 +5006,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[55]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4926,7 +5019,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{55}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ExtendRequest) GetConsumerGroup() string {
@@ -4972,7 +5065,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[56]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4984,7 +5077,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[56]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4997,7 +5090,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{56}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReleaseRequest) GetConsumerGroup() string {
@@ -5029,7 +5122,7 @@ type PostponeRequest struct {
 
 func (x *PostponeRequest) Reset() {
 	*x = PostponeRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5041,7 +5134,7 @@ func (x *PostponeRequest) String() string {
 func (*PostponeRequest) ProtoMessage() {}
 
 func (x *PostponeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5054,7 +5147,7 @@ func (x *PostponeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeRequest.ProtoReflect.Descriptor instead.
 func (*PostponeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{57}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PostponeRequest) GetConsumerGroup() string {
@@ -5099,7 +5192,7 @@ type JoinGroupRequest struct {
 
 func (x *JoinGroupRequest) Reset() {
 	*x = JoinGroupRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5111,7 +5204,7 @@ func (x *JoinGroupRequest) String() string {
 func (*JoinGroupRequest) ProtoMessage() {}
 
 func (x *JoinGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5124,7 +5217,7 @@ func (x *JoinGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinGroupRequest.ProtoReflect.Descriptor instead.
 func (*JoinGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{58}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *JoinGroupRequest) GetConsumerGroup() string {
@@ -5171,7 +5264,7 @@ type JoinGroupReply struct {
 
 func (x *JoinGroupReply) Reset() {
 	*x = JoinGroupReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5183,7 +5276,7 @@ func (x *JoinGroupReply) String() string {
 func (*JoinGroupReply) ProtoMessage() {}
 
 func (x *JoinGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5196,7 +5289,7 @@ func (x *JoinGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinGroupReply.ProtoReflect.Descriptor instead.
 func (*JoinGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{59}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{60}
 }
 
 // The result for each range.
@@ -5210,7 +5303,7 @@ type LeaseReply struct {
 
 func (x *LeaseReply) Reset() {
 	*x = LeaseReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5222,7 +5315,7 @@ func (x *LeaseReply) String() string {
 func (*LeaseReply) ProtoMessage() {}
 
 func (x *LeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5235,7 +5328,7 @@ func (x *LeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseReply.ProtoReflect.Descriptor instead.
 func (*LeaseReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{60}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LeaseReply) GetResults() []LeaseResult {
@@ -5256,7 +5349,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5268,7 +5361,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5281,7 +5374,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{61}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RouteRequest) GetTopics() []string {
@@ -5300,7 +5393,7 @@ type WatchRoutesRequest struct {
 
 func (x *WatchRoutesRequest) Reset() {
 	*x = WatchRoutesRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5312,7 +5405,7 @@ func (x *WatchRoutesRequest) String() string {
 func (*WatchRoutesRequest) ProtoMessage() {}
 
 func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5325,7 +5418,7 @@ func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesRequest.ProtoReflect.Descriptor instead.
 func (*WatchRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{62}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{63}
 }
 
 // Routing metadata from the responding node's local state. It may be stale, so a new topic may be missing.
@@ -5360,7 +5453,7 @@ type RouteReply struct {
 
 func (x *RouteReply) Reset() {
 	*x = RouteReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5372,7 +5465,7 @@ func (x *RouteReply) String() string {
 func (*RouteReply) ProtoMessage() {}
 
 func (x *RouteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5385,7 +5478,7 @@ func (x *RouteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteReply.ProtoReflect.Descriptor instead.
 func (*RouteReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{63}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RouteReply) GetCluster() string {
@@ -5473,7 +5566,7 @@ type RouteNode struct {
 
 func (x *RouteNode) Reset() {
 	*x = RouteNode{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5485,7 +5578,7 @@ func (x *RouteNode) String() string {
 func (*RouteNode) ProtoMessage() {}
 
 func (x *RouteNode) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5498,7 +5591,7 @@ func (x *RouteNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteNode.ProtoReflect.Descriptor instead.
 func (*RouteNode) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{64}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RouteNode) GetNode() string {
@@ -5537,7 +5630,7 @@ type RouteShard struct {
 
 func (x *RouteShard) Reset() {
 	*x = RouteShard{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5549,7 +5642,7 @@ func (x *RouteShard) String() string {
 func (*RouteShard) ProtoMessage() {}
 
 func (x *RouteShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5562,7 +5655,7 @@ func (x *RouteShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShard.ProtoReflect.Descriptor instead.
 func (*RouteShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{65}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RouteShard) GetShard() uint32 {
@@ -5607,7 +5700,7 @@ type RouteTopic struct {
 
 func (x *RouteTopic) Reset() {
 	*x = RouteTopic{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5619,7 +5712,7 @@ func (x *RouteTopic) String() string {
 func (*RouteTopic) ProtoMessage() {}
 
 func (x *RouteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5632,7 +5725,7 @@ func (x *RouteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTopic.ProtoReflect.Descriptor instead.
 func (*RouteTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{66}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RouteTopic) GetTopic() string {
@@ -5819,7 +5912,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x06decide\x18\x04 \x01(\v2\x19.tallymq.v1.DecideRequestH\x00R\x06decide\x127\n" +
 	"\tpiggyback\x18\x05 \x01(\v2\x19.tallymq.v1.DecideRequestR\tpiggyback\x123\n" +
 	"\x15piggyback_correlation\x18\x06 \x01(\x04R\x14piggybackCorrelationB\t\n" +
-	"\arequest\"\xa2\x03\n" +
+	"\arequest\"\xd0\x03\n" +
 	"\fProduceReply\x12 \n" +
 	"\vcorrelation\x18\x01 \x01(\x04R\vcorrelation\x124\n" +
 	"\apublish\x18\x02 \x01(\v2\x18.tallymq.v1.PublishReplyH\x00R\apublish\x124\n" +
@@ -5828,8 +5921,17 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\arefusal\x18\x05 \x01(\v2\x13.tallymq.v1.RefusalH\x00R\arefusal\x125\n" +
 	"\tpiggyback\x18\x06 \x01(\v2\x17.tallymq.v1.DecideReplyR\tpiggyback\x123\n" +
 	"\x15piggyback_correlation\x18\a \x01(\x04R\x14piggybackCorrelation\x12+\n" +
-	"\x11accepts_piggyback\x18\b \x01(\bR\x10acceptsPiggybackB\a\n" +
-	"\x05reply\"\x95\x02\n" +
+	"\x11accepts_piggyback\x18\b \x01(\bR\x10acceptsPiggyback\x12,\n" +
+	"\x05light\x18\t \x01(\v2\x16.tallymq.v1.LightOfferR\x05lightB\a\n" +
+	"\x05reply\"\x8a\x01\n" +
+	"\n" +
+	"LightOffer\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\rR\x04port\x12\x1b\n" +
+	"\tgrpc_port\x18\x03 \x01(\rR\bgrpcPort\x12\x1f\n" +
+	"\vclient_port\x18\x04 \x01(\rR\n" +
+	"clientPort\x12\x16\n" +
+	"\x06ticket\x18\x05 \x01(\tR\x06ticket\"\x95\x02\n" +
 	"\aRefusal\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -6126,7 +6228,7 @@ func file_tallymq_proto_messaging_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_messaging_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(Compression)(0),                   // 0: tallymq.v1.Compression
 	(StartAt)(0),                       // 1: tallymq.v1.StartAt
@@ -6163,41 +6265,42 @@ var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(*RollBackReply)(nil),              // 32: tallymq.v1.RollBackReply
 	(*ProduceRequest)(nil),             // 33: tallymq.v1.ProduceRequest
 	(*ProduceReply)(nil),               // 34: tallymq.v1.ProduceReply
-	(*Refusal)(nil),                    // 35: tallymq.v1.Refusal
-	(*SessionRequest)(nil),             // 36: tallymq.v1.SessionRequest
-	(*SessionHello)(nil),               // 37: tallymq.v1.SessionHello
-	(*CheckAnswer)(nil),                // 38: tallymq.v1.CheckAnswer
-	(*SessionReply)(nil),               // 39: tallymq.v1.SessionReply
-	(*SessionWelcome)(nil),             // 40: tallymq.v1.SessionWelcome
-	(*Check)(nil),                      // 41: tallymq.v1.Check
-	(*SubscribeRequest)(nil),           // 42: tallymq.v1.SubscribeRequest
-	(*SubscribeStart)(nil),             // 43: tallymq.v1.SubscribeStart
-	(*Handler)(nil),                    // 44: tallymq.v1.Handler
-	(*HandlerConflict)(nil),            // 45: tallymq.v1.HandlerConflict
-	(*Credit)(nil),                     // 46: tallymq.v1.Credit
-	(*SubscribeReply)(nil),             // 47: tallymq.v1.SubscribeReply
-	(*Delivery)(nil),                   // 48: tallymq.v1.Delivery
-	(*FetchRequest)(nil),               // 49: tallymq.v1.FetchRequest
-	(*FetchReply)(nil),                 // 50: tallymq.v1.FetchReply
-	(*ClaimFilterRequest)(nil),         // 51: tallymq.v1.ClaimFilterRequest
-	(*ClaimFilterReply)(nil),           // 52: tallymq.v1.ClaimFilterReply
-	(*ReadRequest)(nil),                // 53: tallymq.v1.ReadRequest
-	(*ReadReply)(nil),                  // 54: tallymq.v1.ReadReply
-	(*LeasedRange)(nil),                // 55: tallymq.v1.LeasedRange
-	(*AcknowledgeRequest)(nil),         // 56: tallymq.v1.AcknowledgeRequest
-	(*NegativeAcknowledgeRequest)(nil), // 57: tallymq.v1.NegativeAcknowledgeRequest
-	(*ExtendRequest)(nil),              // 58: tallymq.v1.ExtendRequest
-	(*ReleaseRequest)(nil),             // 59: tallymq.v1.ReleaseRequest
-	(*PostponeRequest)(nil),            // 60: tallymq.v1.PostponeRequest
-	(*JoinGroupRequest)(nil),           // 61: tallymq.v1.JoinGroupRequest
-	(*JoinGroupReply)(nil),             // 62: tallymq.v1.JoinGroupReply
-	(*LeaseReply)(nil),                 // 63: tallymq.v1.LeaseReply
-	(*RouteRequest)(nil),               // 64: tallymq.v1.RouteRequest
-	(*WatchRoutesRequest)(nil),         // 65: tallymq.v1.WatchRoutesRequest
-	(*RouteReply)(nil),                 // 66: tallymq.v1.RouteReply
-	(*RouteNode)(nil),                  // 67: tallymq.v1.RouteNode
-	(*RouteShard)(nil),                 // 68: tallymq.v1.RouteShard
-	(*RouteTopic)(nil),                 // 69: tallymq.v1.RouteTopic
+	(*LightOffer)(nil),                 // 35: tallymq.v1.LightOffer
+	(*Refusal)(nil),                    // 36: tallymq.v1.Refusal
+	(*SessionRequest)(nil),             // 37: tallymq.v1.SessionRequest
+	(*SessionHello)(nil),               // 38: tallymq.v1.SessionHello
+	(*CheckAnswer)(nil),                // 39: tallymq.v1.CheckAnswer
+	(*SessionReply)(nil),               // 40: tallymq.v1.SessionReply
+	(*SessionWelcome)(nil),             // 41: tallymq.v1.SessionWelcome
+	(*Check)(nil),                      // 42: tallymq.v1.Check
+	(*SubscribeRequest)(nil),           // 43: tallymq.v1.SubscribeRequest
+	(*SubscribeStart)(nil),             // 44: tallymq.v1.SubscribeStart
+	(*Handler)(nil),                    // 45: tallymq.v1.Handler
+	(*HandlerConflict)(nil),            // 46: tallymq.v1.HandlerConflict
+	(*Credit)(nil),                     // 47: tallymq.v1.Credit
+	(*SubscribeReply)(nil),             // 48: tallymq.v1.SubscribeReply
+	(*Delivery)(nil),                   // 49: tallymq.v1.Delivery
+	(*FetchRequest)(nil),               // 50: tallymq.v1.FetchRequest
+	(*FetchReply)(nil),                 // 51: tallymq.v1.FetchReply
+	(*ClaimFilterRequest)(nil),         // 52: tallymq.v1.ClaimFilterRequest
+	(*ClaimFilterReply)(nil),           // 53: tallymq.v1.ClaimFilterReply
+	(*ReadRequest)(nil),                // 54: tallymq.v1.ReadRequest
+	(*ReadReply)(nil),                  // 55: tallymq.v1.ReadReply
+	(*LeasedRange)(nil),                // 56: tallymq.v1.LeasedRange
+	(*AcknowledgeRequest)(nil),         // 57: tallymq.v1.AcknowledgeRequest
+	(*NegativeAcknowledgeRequest)(nil), // 58: tallymq.v1.NegativeAcknowledgeRequest
+	(*ExtendRequest)(nil),              // 59: tallymq.v1.ExtendRequest
+	(*ReleaseRequest)(nil),             // 60: tallymq.v1.ReleaseRequest
+	(*PostponeRequest)(nil),            // 61: tallymq.v1.PostponeRequest
+	(*JoinGroupRequest)(nil),           // 62: tallymq.v1.JoinGroupRequest
+	(*JoinGroupReply)(nil),             // 63: tallymq.v1.JoinGroupReply
+	(*LeaseReply)(nil),                 // 64: tallymq.v1.LeaseReply
+	(*RouteRequest)(nil),               // 65: tallymq.v1.RouteRequest
+	(*WatchRoutesRequest)(nil),         // 66: tallymq.v1.WatchRoutesRequest
+	(*RouteReply)(nil),                 // 67: tallymq.v1.RouteReply
+	(*RouteNode)(nil),                  // 68: tallymq.v1.RouteNode
+	(*RouteShard)(nil),                 // 69: tallymq.v1.RouteShard
+	(*RouteTopic)(nil),                 // 70: tallymq.v1.RouteTopic
 }
 var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	4,  // 0: tallymq.v1.Record.headers:type_name -> tallymq.v1.Header
@@ -6222,7 +6325,7 @@ var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	23, // 19: tallymq.v1.PrepareReply.batches:type_name -> tallymq.v1.HalfBatch
 	24, // 20: tallymq.v1.DecideRequest.decisions:type_name -> tallymq.v1.Decision
 	27, // 21: tallymq.v1.DecideReply.results:type_name -> tallymq.v1.DecisionResult
-	35, // 22: tallymq.v1.DecisionResult.refusal:type_name -> tallymq.v1.Refusal
+	36, // 22: tallymq.v1.DecisionResult.refusal:type_name -> tallymq.v1.Refusal
 	28, // 23: tallymq.v1.CommitRequest.handles:type_name -> tallymq.v1.Handle
 	28, // 24: tallymq.v1.RollBackRequest.handles:type_name -> tallymq.v1.Handle
 	9,  // 25: tallymq.v1.ProduceRequest.publish:type_name -> tallymq.v1.PublishRequest
@@ -6232,88 +6335,89 @@ var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	16, // 29: tallymq.v1.ProduceReply.publish:type_name -> tallymq.v1.PublishReply
 	22, // 30: tallymq.v1.ProduceReply.prepare:type_name -> tallymq.v1.PrepareReply
 	26, // 31: tallymq.v1.ProduceReply.decide:type_name -> tallymq.v1.DecideReply
-	35, // 32: tallymq.v1.ProduceReply.refusal:type_name -> tallymq.v1.Refusal
+	36, // 32: tallymq.v1.ProduceReply.refusal:type_name -> tallymq.v1.Refusal
 	26, // 33: tallymq.v1.ProduceReply.piggyback:type_name -> tallymq.v1.DecideReply
-	37, // 34: tallymq.v1.SessionRequest.hello:type_name -> tallymq.v1.SessionHello
-	38, // 35: tallymq.v1.SessionRequest.answer:type_name -> tallymq.v1.CheckAnswer
-	40, // 36: tallymq.v1.SessionReply.welcome:type_name -> tallymq.v1.SessionWelcome
-	41, // 37: tallymq.v1.SessionReply.check:type_name -> tallymq.v1.Check
-	23, // 38: tallymq.v1.Check.half:type_name -> tallymq.v1.HalfBatch
-	5,  // 39: tallymq.v1.Check.records:type_name -> tallymq.v1.RecordBatch
-	43, // 40: tallymq.v1.SubscribeRequest.start:type_name -> tallymq.v1.SubscribeStart
-	46, // 41: tallymq.v1.SubscribeRequest.credit:type_name -> tallymq.v1.Credit
-	56, // 42: tallymq.v1.SubscribeRequest.acknowledge:type_name -> tallymq.v1.AcknowledgeRequest
-	57, // 43: tallymq.v1.SubscribeRequest.negative_acknowledge:type_name -> tallymq.v1.NegativeAcknowledgeRequest
-	58, // 44: tallymq.v1.SubscribeRequest.extend:type_name -> tallymq.v1.ExtendRequest
-	59, // 45: tallymq.v1.SubscribeRequest.release:type_name -> tallymq.v1.ReleaseRequest
-	1,  // 46: tallymq.v1.SubscribeStart.start_at:type_name -> tallymq.v1.StartAt
-	44, // 47: tallymq.v1.SubscribeStart.handler:type_name -> tallymq.v1.Handler
-	44, // 48: tallymq.v1.HandlerConflict.handlers:type_name -> tallymq.v1.Handler
-	48, // 49: tallymq.v1.SubscribeReply.delivery:type_name -> tallymq.v1.Delivery
-	63, // 50: tallymq.v1.SubscribeReply.lease:type_name -> tallymq.v1.LeaseReply
-	35, // 51: tallymq.v1.SubscribeReply.refusal:type_name -> tallymq.v1.Refusal
-	48, // 52: tallymq.v1.SubscribeReply.more_deliveries:type_name -> tallymq.v1.Delivery
-	55, // 53: tallymq.v1.SubscribeReply.open_leases:type_name -> tallymq.v1.LeasedRange
-	45, // 54: tallymq.v1.SubscribeReply.handler_conflict:type_name -> tallymq.v1.HandlerConflict
-	5,  // 55: tallymq.v1.Delivery.records:type_name -> tallymq.v1.RecordBatch
-	1,  // 56: tallymq.v1.FetchRequest.start_at:type_name -> tallymq.v1.StartAt
-	48, // 57: tallymq.v1.FetchReply.deliveries:type_name -> tallymq.v1.Delivery
-	48, // 58: tallymq.v1.ReadReply.deliveries:type_name -> tallymq.v1.Delivery
-	55, // 59: tallymq.v1.AcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	55, // 60: tallymq.v1.NegativeAcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	55, // 61: tallymq.v1.ExtendRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	55, // 62: tallymq.v1.ReleaseRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	55, // 63: tallymq.v1.PostponeRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	1,  // 64: tallymq.v1.JoinGroupRequest.start_at:type_name -> tallymq.v1.StartAt
-	2,  // 65: tallymq.v1.LeaseReply.results:type_name -> tallymq.v1.LeaseResult
-	67, // 66: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
-	68, // 67: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
-	69, // 68: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
-	9,  // 69: tallymq.v1.Messaging.Publish:input_type -> tallymq.v1.PublishRequest
-	18, // 70: tallymq.v1.Messaging.Prepare:input_type -> tallymq.v1.PrepareRequest
-	29, // 71: tallymq.v1.Messaging.Commit:input_type -> tallymq.v1.CommitRequest
-	31, // 72: tallymq.v1.Messaging.RollBack:input_type -> tallymq.v1.RollBackRequest
-	33, // 73: tallymq.v1.Messaging.Produce:input_type -> tallymq.v1.ProduceRequest
-	11, // 74: tallymq.v1.Messaging.EnableShipments:input_type -> tallymq.v1.EnableShipmentsRequest
-	13, // 75: tallymq.v1.Messaging.FenceSource:input_type -> tallymq.v1.FenceSourceRequest
-	36, // 76: tallymq.v1.Messaging.Session:input_type -> tallymq.v1.SessionRequest
-	42, // 77: tallymq.v1.Messaging.Subscribe:input_type -> tallymq.v1.SubscribeRequest
-	49, // 78: tallymq.v1.Messaging.Fetch:input_type -> tallymq.v1.FetchRequest
-	51, // 79: tallymq.v1.Messaging.ClaimFilter:input_type -> tallymq.v1.ClaimFilterRequest
-	53, // 80: tallymq.v1.Messaging.Read:input_type -> tallymq.v1.ReadRequest
-	56, // 81: tallymq.v1.Messaging.Acknowledge:input_type -> tallymq.v1.AcknowledgeRequest
-	57, // 82: tallymq.v1.Messaging.NegativeAcknowledge:input_type -> tallymq.v1.NegativeAcknowledgeRequest
-	58, // 83: tallymq.v1.Messaging.Extend:input_type -> tallymq.v1.ExtendRequest
-	59, // 84: tallymq.v1.Messaging.Release:input_type -> tallymq.v1.ReleaseRequest
-	60, // 85: tallymq.v1.Messaging.Postpone:input_type -> tallymq.v1.PostponeRequest
-	61, // 86: tallymq.v1.Messaging.JoinGroup:input_type -> tallymq.v1.JoinGroupRequest
-	64, // 87: tallymq.v1.Messaging.Route:input_type -> tallymq.v1.RouteRequest
-	65, // 88: tallymq.v1.Messaging.WatchRoutes:input_type -> tallymq.v1.WatchRoutesRequest
-	16, // 89: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
-	22, // 90: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
-	30, // 91: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
-	32, // 92: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
-	34, // 93: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
-	12, // 94: tallymq.v1.Messaging.EnableShipments:output_type -> tallymq.v1.EnableShipmentsReply
-	14, // 95: tallymq.v1.Messaging.FenceSource:output_type -> tallymq.v1.FenceSourceReply
-	39, // 96: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
-	47, // 97: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
-	50, // 98: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
-	52, // 99: tallymq.v1.Messaging.ClaimFilter:output_type -> tallymq.v1.ClaimFilterReply
-	54, // 100: tallymq.v1.Messaging.Read:output_type -> tallymq.v1.ReadReply
-	63, // 101: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
-	63, // 102: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
-	63, // 103: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
-	63, // 104: tallymq.v1.Messaging.Release:output_type -> tallymq.v1.LeaseReply
-	63, // 105: tallymq.v1.Messaging.Postpone:output_type -> tallymq.v1.LeaseReply
-	62, // 106: tallymq.v1.Messaging.JoinGroup:output_type -> tallymq.v1.JoinGroupReply
-	66, // 107: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
-	66, // 108: tallymq.v1.Messaging.WatchRoutes:output_type -> tallymq.v1.RouteReply
-	89, // [89:109] is the sub-list for method output_type
-	69, // [69:89] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	35, // 34: tallymq.v1.ProduceReply.light:type_name -> tallymq.v1.LightOffer
+	38, // 35: tallymq.v1.SessionRequest.hello:type_name -> tallymq.v1.SessionHello
+	39, // 36: tallymq.v1.SessionRequest.answer:type_name -> tallymq.v1.CheckAnswer
+	41, // 37: tallymq.v1.SessionReply.welcome:type_name -> tallymq.v1.SessionWelcome
+	42, // 38: tallymq.v1.SessionReply.check:type_name -> tallymq.v1.Check
+	23, // 39: tallymq.v1.Check.half:type_name -> tallymq.v1.HalfBatch
+	5,  // 40: tallymq.v1.Check.records:type_name -> tallymq.v1.RecordBatch
+	44, // 41: tallymq.v1.SubscribeRequest.start:type_name -> tallymq.v1.SubscribeStart
+	47, // 42: tallymq.v1.SubscribeRequest.credit:type_name -> tallymq.v1.Credit
+	57, // 43: tallymq.v1.SubscribeRequest.acknowledge:type_name -> tallymq.v1.AcknowledgeRequest
+	58, // 44: tallymq.v1.SubscribeRequest.negative_acknowledge:type_name -> tallymq.v1.NegativeAcknowledgeRequest
+	59, // 45: tallymq.v1.SubscribeRequest.extend:type_name -> tallymq.v1.ExtendRequest
+	60, // 46: tallymq.v1.SubscribeRequest.release:type_name -> tallymq.v1.ReleaseRequest
+	1,  // 47: tallymq.v1.SubscribeStart.start_at:type_name -> tallymq.v1.StartAt
+	45, // 48: tallymq.v1.SubscribeStart.handler:type_name -> tallymq.v1.Handler
+	45, // 49: tallymq.v1.HandlerConflict.handlers:type_name -> tallymq.v1.Handler
+	49, // 50: tallymq.v1.SubscribeReply.delivery:type_name -> tallymq.v1.Delivery
+	64, // 51: tallymq.v1.SubscribeReply.lease:type_name -> tallymq.v1.LeaseReply
+	36, // 52: tallymq.v1.SubscribeReply.refusal:type_name -> tallymq.v1.Refusal
+	49, // 53: tallymq.v1.SubscribeReply.more_deliveries:type_name -> tallymq.v1.Delivery
+	56, // 54: tallymq.v1.SubscribeReply.open_leases:type_name -> tallymq.v1.LeasedRange
+	46, // 55: tallymq.v1.SubscribeReply.handler_conflict:type_name -> tallymq.v1.HandlerConflict
+	5,  // 56: tallymq.v1.Delivery.records:type_name -> tallymq.v1.RecordBatch
+	1,  // 57: tallymq.v1.FetchRequest.start_at:type_name -> tallymq.v1.StartAt
+	49, // 58: tallymq.v1.FetchReply.deliveries:type_name -> tallymq.v1.Delivery
+	49, // 59: tallymq.v1.ReadReply.deliveries:type_name -> tallymq.v1.Delivery
+	56, // 60: tallymq.v1.AcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	56, // 61: tallymq.v1.NegativeAcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	56, // 62: tallymq.v1.ExtendRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	56, // 63: tallymq.v1.ReleaseRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	56, // 64: tallymq.v1.PostponeRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	1,  // 65: tallymq.v1.JoinGroupRequest.start_at:type_name -> tallymq.v1.StartAt
+	2,  // 66: tallymq.v1.LeaseReply.results:type_name -> tallymq.v1.LeaseResult
+	68, // 67: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
+	69, // 68: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
+	70, // 69: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
+	9,  // 70: tallymq.v1.Messaging.Publish:input_type -> tallymq.v1.PublishRequest
+	18, // 71: tallymq.v1.Messaging.Prepare:input_type -> tallymq.v1.PrepareRequest
+	29, // 72: tallymq.v1.Messaging.Commit:input_type -> tallymq.v1.CommitRequest
+	31, // 73: tallymq.v1.Messaging.RollBack:input_type -> tallymq.v1.RollBackRequest
+	33, // 74: tallymq.v1.Messaging.Produce:input_type -> tallymq.v1.ProduceRequest
+	11, // 75: tallymq.v1.Messaging.EnableShipments:input_type -> tallymq.v1.EnableShipmentsRequest
+	13, // 76: tallymq.v1.Messaging.FenceSource:input_type -> tallymq.v1.FenceSourceRequest
+	37, // 77: tallymq.v1.Messaging.Session:input_type -> tallymq.v1.SessionRequest
+	43, // 78: tallymq.v1.Messaging.Subscribe:input_type -> tallymq.v1.SubscribeRequest
+	50, // 79: tallymq.v1.Messaging.Fetch:input_type -> tallymq.v1.FetchRequest
+	52, // 80: tallymq.v1.Messaging.ClaimFilter:input_type -> tallymq.v1.ClaimFilterRequest
+	54, // 81: tallymq.v1.Messaging.Read:input_type -> tallymq.v1.ReadRequest
+	57, // 82: tallymq.v1.Messaging.Acknowledge:input_type -> tallymq.v1.AcknowledgeRequest
+	58, // 83: tallymq.v1.Messaging.NegativeAcknowledge:input_type -> tallymq.v1.NegativeAcknowledgeRequest
+	59, // 84: tallymq.v1.Messaging.Extend:input_type -> tallymq.v1.ExtendRequest
+	60, // 85: tallymq.v1.Messaging.Release:input_type -> tallymq.v1.ReleaseRequest
+	61, // 86: tallymq.v1.Messaging.Postpone:input_type -> tallymq.v1.PostponeRequest
+	62, // 87: tallymq.v1.Messaging.JoinGroup:input_type -> tallymq.v1.JoinGroupRequest
+	65, // 88: tallymq.v1.Messaging.Route:input_type -> tallymq.v1.RouteRequest
+	66, // 89: tallymq.v1.Messaging.WatchRoutes:input_type -> tallymq.v1.WatchRoutesRequest
+	16, // 90: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
+	22, // 91: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
+	30, // 92: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
+	32, // 93: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
+	34, // 94: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
+	12, // 95: tallymq.v1.Messaging.EnableShipments:output_type -> tallymq.v1.EnableShipmentsReply
+	14, // 96: tallymq.v1.Messaging.FenceSource:output_type -> tallymq.v1.FenceSourceReply
+	40, // 97: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
+	48, // 98: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
+	51, // 99: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
+	53, // 100: tallymq.v1.Messaging.ClaimFilter:output_type -> tallymq.v1.ClaimFilterReply
+	55, // 101: tallymq.v1.Messaging.Read:output_type -> tallymq.v1.ReadReply
+	64, // 102: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
+	64, // 103: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
+	64, // 104: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
+	64, // 105: tallymq.v1.Messaging.Release:output_type -> tallymq.v1.LeaseReply
+	64, // 106: tallymq.v1.Messaging.Postpone:output_type -> tallymq.v1.LeaseReply
+	63, // 107: tallymq.v1.Messaging.JoinGroup:output_type -> tallymq.v1.JoinGroupReply
+	67, // 108: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
+	67, // 109: tallymq.v1.Messaging.WatchRoutes:output_type -> tallymq.v1.RouteReply
+	90, // [90:110] is the sub-list for method output_type
+	70, // [70:90] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_messaging_proto_init() }
@@ -6336,15 +6440,15 @@ func file_tallymq_proto_messaging_proto_init() {
 		(*ProduceReply_Decide)(nil),
 		(*ProduceReply_Refusal)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[33].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[34].OneofWrappers = []any{
 		(*SessionRequest_Hello)(nil),
 		(*SessionRequest_Answer)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[36].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[37].OneofWrappers = []any{
 		(*SessionReply_Welcome)(nil),
 		(*SessionReply_Check)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[39].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[40].OneofWrappers = []any{
 		(*SubscribeRequest_Start)(nil),
 		(*SubscribeRequest_Credit)(nil),
 		(*SubscribeRequest_Acknowledge)(nil),
@@ -6352,7 +6456,7 @@ func file_tallymq_proto_messaging_proto_init() {
 		(*SubscribeRequest_Extend)(nil),
 		(*SubscribeRequest_Release)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[44].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[45].OneofWrappers = []any{
 		(*SubscribeReply_Delivery)(nil),
 		(*SubscribeReply_Lease)(nil),
 		(*SubscribeReply_Refusal)(nil),
@@ -6363,7 +6467,7 @@ func file_tallymq_proto_messaging_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_messaging_proto_rawDesc), len(file_tallymq_proto_messaging_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   67,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -106,8 +106,8 @@ class Clients:
         self._open: dict[tuple[str, str], _Client] = {}
         """By the client's address, and its protocol or `GRPC`: a host uses one source port for several destinations."""
         self._unidentified: set[str] = set()
-        self._calls: dict[asyncio.Task[object], tuple[str, str]] = {}
-        """The holder and the address of each open gRPC call of a tenant."""
+        self._calls: dict[asyncio.Task[object], tuple[str, tuple[str, str]]] = {}
+        """The holder and the connection of each open gRPC call or light stream of a tenant."""
         self._sent_before_alarm: asyncio.Task[dict[str, int]] | None = None
         self._shedding = Tasks(lambda error: log.warning("could not close connections", error=str(error)))
 
@@ -142,10 +142,10 @@ class Clients:
             self.note_login(client.principal, client.caller)
         return self._expiring.recent()
 
-    def add_call(self, address: str, principal: Principal) -> None:
-        """Register the current task as a gRPC call. The task lasts until gRPC has sent the call's last bytes."""
+    def add_call(self, address: str, principal: Principal, protocol: str = GRPC) -> None:
+        """Register the current task as a call. The task lasts until the call's last bytes are sent."""
         if is_tenant(holder := holder_of(principal.name)) and (task := asyncio.current_task()):
-            self._calls[task] = holder, address
+            self._calls[task] = holder, (address, protocol)
             task.add_done_callback(self._calls.pop)
 
     def set_memory_alarm(self, is_raised: bool) -> None:
@@ -153,14 +153,14 @@ class Clients:
         self._sent_before_alarm = self._shedding.start(self._sent_bytes()) if is_raised else None
 
     def shed(self, tenants: int) -> None:
-        """Close the connections with open gRPC calls of the tenants that have the most such calls.
+        """Close the connections with open calls of the tenants that have the most such calls.
 
         gRPC does not tell what it buffers for a call, and an error status would wait behind the unread replies.
         If there is no such tenant, or one was not enough, also bring what it may buffer within the byte budget.
         """
         counts = Counter(holder for holder, _ in self._calls.values())
         if busiest := {holder for holder, calls in counts.most_common(tenants) if calls > SPARED_CALLS}:
-            keys = {(address, GRPC) for holder, address in self._calls.values() if holder in busiest}
+            keys = {key for holder, key in self._calls.values() if holder in busiest}
             names = sorted(holder[:-1] for holder in busiest)
             log.warning("memory alarm: closing connections", tenants=names, connections=len(keys))
             self._shedding.start(self._close(keys))

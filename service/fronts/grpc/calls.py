@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from functools import lru_cache
 from typing import Any
 from urllib.parse import unquote
@@ -61,12 +61,17 @@ def _caller(peer: str, is_tls: bool, common_name: bytes, certificate: bytes, is_
 
 
 def check_metadata(context: Context, cluster: str) -> list[str]:
-    """Return the `authorization` headers of a call.
+    """Apply `check_headers` to a gRPC call."""
+    return check_headers(context.invocation_metadata() or (), cluster)
+
+
+def check_headers(metadata: Iterable[tuple[str, str | bytes]], cluster: str) -> list[str]:
+    """Return the `authorization` headers of a call. The keys are in lower case.
 
     Raises Refused if it is meant for another cluster, whose address this node now has, or for no valid node.
     """
     headers = []
-    for key, named in context.invocation_metadata() or ():
+    for key, named in metadata:
         if key == AUTHORIZATION_KEY:
             headers.append(str(named))
         if key == CLUSTER_KEY and named != cluster:

@@ -41,8 +41,10 @@ class HttpFront:
     ) -> None:
         self.api_url = ""
         """After `bind`, where this machine reaches the API; empty if it is not served."""
+        self.api_address: Address | None = None
+        """After `bind`, where the API's listener is bound."""
         self.websockets: dict[str, ServeWebSocket] = {}
-        """The paths that other fronts serve."""
+        """The paths that other fronts serve, after an Upgrade to WebSocket or to the light transport."""
         self._settings = settings
         self._pages = pages
         self._calls_max = calls_max
@@ -95,7 +97,8 @@ class HttpFront:
         if tls is not None:
             self._tls_servers.append((server, has_api))
         if has_api:
-            self.api_url = f"{'https' if tls else 'http'}://{dialable(str(Address(listen.host, port)))}"
+            self.api_address = Address(listen.host, port)
+            self.api_url = f"{'https' if tls else 'http'}://{dialable(str(self.api_address))}"
 
     @web.middleware
     async def _local_metrics(self, request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -2,5 +2,6 @@
 
 - Services: `messaging` and `admin`, which `services` lists. Start with `messaging`.
 - Streams: `produce` for frames, `session` for checks, `subscription` for deliveries, and `routes` for leaders.
+- `light` is a second transport for `produce`.
 - `leases` answers the requests about leases, both unary and on a subscription.
 """

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from time import monotonic
-from typing import Any
+from typing import Any, Protocol
 
 from google.protobuf.message import Message
 
@@ -27,15 +27,26 @@ from tallymq.service.core.shares.turns import Turns
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.fronts.grpc.calls import log
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode, singles_of_produce
-from tallymq.service.fronts.grpc.intake import END, Context
+from tallymq.service.fronts.grpc.intake import END
 
 _Encode = Callable[[Any], Message]
 
-_ACCEPTS_PIGGYBACK = messaging_pb2.ProduceReply(accepts_piggyback=True).SerializeToString()
+
+class Transport(Protocol):
+    """What carries a stream: a gRPC call, or a connection of the light transport."""
+
+    async def read(self) -> Any:  # noqa: ANN401 - bytes or END
+        """Return the next request, or `END` once the client has ended its side. Raises Refused."""
+
+    async def write(self, reply: bytes, /) -> None:
+        """Send a reply, and wait while the client does not read."""
+
+    def peer(self) -> str:
+        """Return gRPC's name of the client's connection."""
 
 
 class ProduceStream:
-    """Serves one Produce stream, with one task that reads frames and one task that writes replies.
+    """Serves one Produce stream on either transport, with one task that reads frames and one that writes replies.
 
     The reader pauses while `frames_max` frames are in flight or `window` is full.
 
@@ -71,20 +82,24 @@ class ProduceStream:
         self._may_read = asyncio.Event()
         self._may_read.set()
         self._is_closing = False
-        self._cut_off: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done once a frame has failed because this gateway is cut off from its leader."""
+        self._failed: asyncio.Future[Refused] = asyncio.get_running_loop().create_future()
+        """Done once the transport has refused a request, or this gateway is cut off from a frame's leader."""
         self._read_pause: ReadPause | None = None
         self._waiting = Tasks()
 
-    async def run(self, context: Context, denied: asyncio.Future[Refused]) -> None:
+    async def run(
+        self, transport: Transport, denied: asyncio.Future[Refused], offer: messaging_pb2.LightOffer | None = None
+    ) -> None:
         """Serve the stream until the client ends it, its access is `denied`, or the server drains or is cut off.
 
         A proxy that balances streams can choose a better gateway only for a new stream.
-        The frames in flight are answered before this returns.
+        The frames in flight are answered before this returns. The first reply carries `offer`.
         """
+        announcement = messaging_pb2.ProduceReply(accepts_piggyback=True, light=offer).SerializeToString()
         with Tasks() as tasks, self._waiting:
-            reader, writer = tasks.start(self._read(context)), tasks.start(self._write(context))
-            drained = await tasks.until_first(self._broker.draining, reader, writer, denied, self._cut_off)
+            reader = tasks.start(self._read(transport))
+            writer = tasks.start(self._write(transport, announcement))
+            drained = await tasks.until_first(self._broker.draining, reader, writer, denied, self._failed)
             reader.cancel()
             self._is_closing = True
             self._changed.set()
@@ -93,15 +108,24 @@ class ProduceStream:
                 raise denied.result().amended()
         if drained:
             raise Refused(Error.SHUTTING_DOWN)
-        if self._cut_off.done():
-            raise Refused(Error.NOT_LEADER, "this gateway is cut off from a leader; open another stream")
+        if self._failed.done():
+            raise self._failed.result()
 
-    async def _read(self, context: Context) -> None:
+    def _fail(self, refused: Refused) -> None:
+        """End the stream once its frames are answered. A client takes a definite error for all unanswered frames."""
+        if not self._failed.done():
+            self._failed.set_result(refused)
+
+    async def _read(self, transport: Transport) -> None:
         while True:
             await self._may_read.wait()
             if self._read_pause is not None and (pause_s := self._read_pause.left_s(monotonic())):
                 await asyncio.sleep(pause_s)
-            raw = await context.read()
+            try:
+                raw = await transport.read()
+            except Refused as refused:
+                self._fail(refused)
+                return
             if raw is END:
                 return
             if not self._connection.is_admitted:
@@ -113,13 +137,12 @@ class ProduceStream:
             # Otherwise an idle stream would keep its last frame in memory, where no limit counts it.
             del raw
 
-    async def _write(self, context: Context) -> None:
-        # Concatenating encoded messages merges their fields.
-        announcement = _ACCEPTS_PIGGYBACK
+    async def _write(self, transport: Transport, announcement: bytes) -> None:
         while True:
             while self._replies or self._piggybacks:
                 parts = [each.popleft() for each in (self._replies, self._piggybacks) if each]
-                await context.write(b"".join([reply for reply, _ in parts]) + announcement)
+                # Concatenating encoded messages merges their fields.
+                await transport.write(b"".join([reply for reply, _ in parts]) + announcement)
                 announcement = b""
                 self._count_in_flight(-len(parts), -sum([size for _, size in parts]))
             if self._is_closing and self._frames_in_flight == 0:
@@ -199,8 +222,8 @@ class ProduceStream:
             outcome = await call()
         except Exception as error:  # noqa: BLE001 - every failure is reported to the client as an error code
             self._refuse(correlation, error, size, is_repeatable)
-            if isinstance(error, GaveUp) and not self._cut_off.done():
-                self._cut_off.set_result(None)
+            if isinstance(error, GaveUp):
+                self._fail(Refused(Error.NOT_LEADER, "this gateway is cut off from a leader; open another stream"))
         else:
             self._finish(lambda: outcome, encode, correlation, kind, size, is_repeatable)
 

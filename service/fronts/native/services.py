@@ -10,14 +10,15 @@ from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.fronts.grpc.calls import Forwardable, GenericHandler
 from tallymq.service.fronts.grpc.server import GrpcService
 from tallymq.service.fronts.native import admin, messaging
+from tallymq.service.fronts.native.light.offers import Offers
 
 
-def native_services(settings: ServerSettings) -> list[GrpcService]:
-    """Return the Messaging and Admin services."""
+def native_services(settings: ServerSettings, offers: Offers) -> list[GrpcService]:
+    """Return the Messaging and Admin services. A call that is forwarded gets none of the `offers`."""
 
     def messaging_handler(core: Core) -> GenericHandler:
         forwarded = messaging.Messaging(core.forwarding, core, settings).handler()
-        return Forwardable(messaging.Messaging(core.broker, core, settings).handler(), lambda _node: forwarded)
+        return Forwardable(messaging.Messaging(core.broker, core, settings, offers).handler(), lambda _node: forwarded)
 
     def admin_handler(core: Core) -> GenericHandler:
         def served_by(call: Calls) -> GenericHandler:
