@@ -7,7 +7,8 @@ A message takes this path. Start with `engine`.
 - `admission` keeps a key's messages in call order while they wait, and `keyless` chooses a queue for the others.
 - `batcher` builds the frames, and `sequences` makes their numbers unpredictable. `linger` lets decisions travel with
   the next frame.
-- `dispatch` sends a frame to its shard's leader and retries it, over the `connection` to that node.
+- `dispatch` sends a frame to its shard's leader and retries it, over the `connection` to that node. `move` takes
+  that connection from gRPC to the light transport.
 - `answers` gives each caller its part of the reply.
 - `claims` keeps checks away from the half messages that this process will decide, and `late_rollback` rolls them back
   after the client has closed.

@@ -2,6 +2,8 @@
 
 The link replaces a stream by itself, at once and keeping the order of its frames, if the client has a newer credential
 or a proxy limits the stream's size. nginx applies its limit to the sum of a stream's requests.
+
+The link begins on gRPC, and replaces that stream by one on the light transport if the node offers it.
 """
 
 from __future__ import annotations
@@ -11,10 +13,12 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable
+from contextlib import closing
 
 from tallymq._base.tasks import stop_tasks
 from tallymq._produce.batcher import Frame
-from tallymq._transport.channel import MESSAGING, NodeChannel, OpenStream
+from tallymq._produce.move import Move
+from tallymq._transport.channel import MESSAGING, LightStream, NodeChannel, OpenStream
 from tallymq._transport.errors import BROKEN, CredentialReplaced, StreamCut, Unreachable
 from tallymq.exceptions import TallyError, Unavailable
 from tallymq.proto import frames_pb2, messaging_pb2
@@ -36,6 +40,7 @@ class ProduceLink:
     """Sends frames to one node, and calls `answered`, `ended` and `failed` on the loop.
 
     When a stream fails and is not replaced, `ended` is called, and then `failed` for each unanswered frame.
+    `spread_s` returns the time over which clients spread work that can wait.
     """
 
     def __init__(
@@ -44,6 +49,7 @@ class ProduceLink:
         answered: Callable[[messaging_pb2.ProduceReply], None],
         ended: Callable[[str], None],
         failed: Callable[[Frame, TallyError], None],
+        spread_s: Callable[[], float],
     ) -> None:
         self._channel = channel
         self._answered = answered
@@ -52,6 +58,7 @@ class ProduceLink:
         self._outgoing: deque[Frame] = deque()
         self._unanswered: dict[int, Frame] = {}
         self._wake = asyncio.Event()
+        self._move = Move(channel, spread_s, lambda: bool(self._unanswered), self._wake.set)
         self._accepts_piggyback = False
         self._stream_requests = self._stream_bytes = 0
         self._stream_bytes_max, self._limit_time = math.inf, 0.0
@@ -87,7 +94,7 @@ class ProduceLink:
         was_idle = False
         try:
             while not was_idle and await self._serve_stream():
-                was_idle = not self._outgoing
+                was_idle = not (self._outgoing or self._move.is_ready)
         except TallyError as error:
             problem = error
         except Unreachable as error:
@@ -98,6 +105,7 @@ class ProduceLink:
             problem = Unavailable("The client was closed.")
             raise
         finally:
+            self._move.cancel()
             if not was_idle:
                 self._ended(self.address)
             self._fail_unanswered(problem)
@@ -109,6 +117,8 @@ class ProduceLink:
         if asyncio.get_running_loop().time() >= self._limit_time:
             self._stream_bytes_max = math.inf
         try:
+            if light := self._move.take():
+                return await self._exchange_light(light)
             async with self._channel.stream(MESSAGING + "Produce", messaging_pb2.ProduceReply) as stream:
                 return await self._exchange(stream)
         except CredentialReplaced:
@@ -124,8 +134,20 @@ class ProduceLink:
                 self._shorten_streams()
             else:
                 self._fail_oversized(error)
+        self._move.cancel()
         self._requeue_unanswered()
         return True
+
+    async def _exchange_light(self, stream: LightStream) -> bool:
+        with closing(stream):
+            try:
+                return await self._exchange(stream)
+            except BROKEN as error:
+                self._move.failed(error)
+                raise
+            finally:
+                # The socket's buffer has taken the whole frame, and may have sent it.
+                self._writing = 0
 
     def _shorten_streams(self) -> None:
         """Halve the size limit of streams. A frame that is too large by itself ends up alone on a stream, and fails."""
@@ -148,9 +170,11 @@ class ProduceLink:
         self._outgoing.extendleft(reversed(frames))
 
     async def _exchange(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> bool:
-        """Run the reader and the writer. Return whether the writer ended the stream, as idle or full."""
+        """Run the reader and the writer. Return whether the writer ended the stream, as idle, full or replaced."""
+        tasks: list[asyncio.Task[None]] = []
         writer = asyncio.create_task(self._write(stream))
-        reader = asyncio.create_task(self._read(stream))
+        reader = asyncio.create_task(self._read(stream, tasks))
+        tasks += writer, reader
         try:
             await asyncio.wait({writer, reader}, return_when=asyncio.FIRST_COMPLETED)
             for task in (reader, writer):
@@ -158,21 +182,21 @@ class ProduceLink:
                     task.result()
             return not reader.done()
         finally:
-            writer.cancel()
-            reader.cancel()
-            await asyncio.gather(writer, reader, return_exceptions=True)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _write(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> None:
         # No frame is kept in a local variable here: it would keep the claims of its callers alive for as long as this
         # task waits.
         while True:
-            while self._outgoing and (self._stream_bytes_max == math.inf or self._has_room()):
+            while self._outgoing and self._has_room():
                 if request := self._take_request():
                     self._stream_requests += 1
                     self._stream_bytes += len(request)
                     await stream.write(request)
                     self._writing = 0
-            if self._outgoing and not self._unanswered:
+            if (self._outgoing or self._move.is_ready) and not self._unanswered:
                 return
             self._wake.clear()
             try:
@@ -184,6 +208,8 @@ class ProduceLink:
 
     def _has_room(self) -> bool:
         """Return whether the stream can take the next frame. An unused stream takes any frame."""
+        if self._move.pauses_frames:
+            return False
         return not self._stream_bytes or self._stream_bytes + len(self._outgoing[0].data) <= self._stream_bytes_max
 
     def _take_request(self) -> bytes:
@@ -216,9 +242,13 @@ class ProduceLink:
         frame.sent_time = asyncio.get_running_loop().time()
         self._unanswered[frame.correlation] = frame
 
-    async def _read(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> None:
+    async def _read(self, stream: OpenStream[messaging_pb2.ProduceReply], tasks: list[asyncio.Task[None]]) -> None:
+        """Take the replies. A task that must end with the stream is added to `tasks`."""
         while (reply := await stream.read()) is not None:
-            self._accepts_piggyback |= reply.accepts_piggyback
+            if reply.accepts_piggyback and not self._accepts_piggyback:
+                self._accepts_piggyback = True
+                if reply.HasField("light"):
+                    tasks.append(asyncio.create_task(self._move.prepare(reply.light)))
             if reply.HasField("piggyback"):
                 self._on_reply(
                     messaging_pb2.ProduceReply(correlation=reply.piggyback_correlation, decide=reply.piggyback)
@@ -230,8 +260,8 @@ class ProduceLink:
 
     def _on_reply(self, reply: messaging_pb2.ProduceReply) -> None:
         is_awaited = self._unanswered.pop(reply.correlation, None) is not None
-        if self._outgoing:
-            # A full stream is replaced once its last frame is answered.
+        if self._outgoing or self._move.pauses_frames:
+            # A stream that is full or moves is replaced once its last frame is answered.
             self._wake.set()
         # A former leader's late rejection says nothing about the attempt that is in flight elsewhere.
         if is_awaited or not reply.HasField("refusal"):

@@ -64,7 +64,13 @@ class Dispatcher:
             return
         link = self._links.get(address)
         if link is None:
-            link = ProduceLink(self._channels.of(address), self._answered, self._routes.forget_node, self._failed)
+            link = ProduceLink(
+                self._channels.of(address),
+                self._answered,
+                self._routes.forget_node,
+                self._failed,
+                lambda: self._routes.watch.spread_s,
+            )
             self._links[address] = link
         link.send(frame)
 

@@ -35,13 +35,15 @@ from tallymq._transport.errors import (
 )
 from tallymq._transport.http2 import Connection
 from tallymq._transport.keepalive import SILENT_PROBES
+from tallymq._transport.light import LightConnection
 from tallymq._transport.tls import Credentials
 from tallymq.exceptions import (
     OutcomeUnknown,
     Unavailable,
+    error_of_refusal,
     refusal_error,
 )
-from tallymq.proto import CLUSTER_KEY, FORWARD_KEY, FORWARD_TO_LEADER
+from tallymq.proto import CLUSTER_KEY, FORWARD_KEY, FORWARD_TO_LEADER, light, messaging_pb2
 from tallymq.proto.credentials import AUTHORIZATION_KEY
 from tallymq.proto.refusals import Error
 from tallymq.types import Tls
@@ -104,6 +106,38 @@ class OpenStream[Reply: Protobuf]:
             await self.check_replaced(problem.name)
             raise problem from error
         return reply
+
+
+class LightStream(OpenStream[messaging_pb2.ProduceReply]):
+    """A Produce stream on the light transport."""
+
+    def __init__(self, connection: LightConnection, bearer: Bearer | None, credential: str) -> None:
+        self._connection = connection
+        self._bearer = bearer
+        self._credential = credential
+
+    async def write(self, message: bytes | Protobuf) -> None:
+        """Send one message, waiting for flow control. It is dropped if the connection is closed."""
+        await self._connection.write(light.DATA, message if isinstance(message, bytes) else message.SerializeToString())
+
+    async def end(self) -> None:
+        """Half-close: send no more, but `read` continues until the server ends the stream."""
+        await self._connection.write(light.END)
+
+    async def read(self) -> messaging_pb2.ProduceReply | None:
+        """Return the next message, None at the end. Raises TallyError, or one of BROKEN."""
+        kind, payload = await self._connection.read()
+        if kind == light.DATA:
+            return messaging_pb2.ProduceReply.FromString(payload)
+        if not payload:
+            return None
+        problem = error_of_refusal(messaging_pb2.Refusal.FromString(payload))
+        await self.check_replaced(problem.name)
+        raise problem
+
+    def close(self) -> None:
+        """Close the connection, and discard further replies."""
+        self._connection.abort()
 
 
 class NodeChannel:
@@ -232,6 +266,17 @@ class NodeChannel:
                 raise StreamCut("the stream was reset") from error
             raise
 
+    async def open_light(self, offer: messaging_pb2.LightOffer, is_waiting: Callable[[], bool]) -> LightStream | None:
+        """Open the Produce stream that a node has offered, or return None unless the node is reached directly.
+
+        `is_waiting` tells whether replies are due. Raises TallyError, or one of BROKEN.
+        """
+        bearer = self._channels.bearer
+        credential = await bearer.current() if bearer else ""
+        headers = {**self._metadata(credential), light.TICKET_KEY: offer.ticket}
+        connection = await self._channel.connect_light(offer, headers, is_waiting)
+        return None if connection is None else LightStream(connection, bearer, credential)
+
     def _request[Reply: Protobuf](
         self,
         path: str,
@@ -241,12 +286,16 @@ class NodeChannel:
         credential: str,
         timeout_s: float | None = None,
     ) -> Stream[Any, Reply]:
+        metadata = self._metadata(credential)
+        return self._channel.request(path, cardinality, request_type, reply_type, metadata=metadata, timeout=timeout_s)
+
+    def _metadata(self, credential: str) -> dict[str, str]:
         metadata = {CLUSTER_KEY: self._channels.cluster} if self._channels.cluster else {}
         if credential:
             metadata[AUTHORIZATION_KEY] = "Bearer " + credential
         if self._forward_to:
             metadata[FORWARD_KEY] = self._forward_to
-        return self._channel.request(path, cardinality, request_type, reply_type, metadata=metadata, timeout=timeout_s)
+        return metadata
 
     def close(self) -> None:
         """Close the connection."""

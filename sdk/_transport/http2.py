@@ -6,10 +6,8 @@ import asyncio
 import contextlib
 import copy
 import os
-import socket
 import ssl
-from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, cast
 
 from google.protobuf.message import DecodeError
@@ -28,10 +26,13 @@ from h2.exceptions import ProtocolError as Http2Error
 from hyperframe.frame import GoAwayFrame
 
 from tallymq._base.credential import local_only
-from tallymq._transport.dial import Resolver, connect_first, split_address
+from tallymq._transport.dial import CONNECT_TIMEOUT_S, Resolver, connect_first, split_address
 from tallymq._transport.errors import Unreachable
 from tallymq._transport.keepalive import PIECE_BYTES, Keepalive
+from tallymq._transport.light import LightConnection, is_direct
+from tallymq._transport.sockets import OwnSocket
 from tallymq._transport.tls import Credentials
+from tallymq.proto import messaging_pb2
 
 LATE_ANSWER_S = 1.5
 """How long a quiet connection may stay silent after a new one to its address was answered."""
@@ -65,14 +66,6 @@ class _DetailsCodec(ProtoStatusDetailsCodec):
             return ()
 
 
-def _keep_alive(connection: socket.socket) -> None:
-    """Enable TCP keepalive, which detects a dead peer after about 25 s."""
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3), ("TCP_USER_TIMEOUT", 25_000)):
-        if hasattr(socket, option):
-            connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
-
-
 def _reason_of(error: OSError) -> str:
     """Return in a few words why a connection attempt has failed."""
     if isinstance(error, ConnectionRefusedError):
@@ -101,8 +94,8 @@ class _Http2(H2Protocol):
         self._error: BaseException | None = None
         self.ip = ""
         self._sent_bytes_at_probe = 0
-        self._descriptor = -1
-        self._identity: os.stat_result | None = None
+        self.light_connections: set[LightConnection] = set()
+        """Those that were offered on this connection. They end with it, so whatever cuts it off cuts them off too."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -113,15 +106,8 @@ class _Http2(H2Protocol):
         self.processor.processors[RemoteSettingsChanged] = self._settings_received
         self.processor.processors[StreamReset] = self._reset_received
         self.connection._connection._frame_dispatch_table[GoAwayFrame] = self._goaway_received
-        # The peer may have reset it already; connection_lost follows then.
-        if (connection := transport.get_extra_info("socket")) is not None:
-            self._live.add(self)
-            with contextlib.suppress(OSError):
-                _keep_alive(connection)
-            # Only a forked child needs this. On Windows, which cannot fork, a socket is no file and fstat fails.
-            with contextlib.suppress(OSError):
-                self._descriptor = connection.fileno()
-                self._identity = os.fstat(self._descriptor)
+        self.socket = OwnSocket(transport)
+        self._live.add(self)
 
     def _settings_received(self, event: RemoteSettingsChanged) -> None:
         self.processor.process_remote_settings_changed(event)
@@ -184,6 +170,8 @@ class _Http2(H2Protocol):
     def connection_lost(self, exc: BaseException | None) -> None:
         self._live.discard(self)
         self._keepalive.stop()
+        for each in list(self.light_connections):
+            each.abort("the gRPC connection was lost")
         self._error = exc
         self._settled.set()
         super().connection_lost(exc)
@@ -220,14 +208,9 @@ class _Http2(H2Protocol):
         self.connection.flush()
 
     def abandon(self) -> None:
-        """In a forked child: drop this process's copy of the socket, if the descriptor still refers to it.
-
-        The null device takes its place. Were the number freed, the inherited transport could later close another file.
-        """
-        with contextlib.suppress(OSError):
-            if self._identity is not None and os.path.samestat(os.fstat(self._descriptor), self._identity):
-                with Path(os.devnull).open("rb") as null:
-                    os.dup2(null.fileno(), self._descriptor, inheritable=False)
+        """In a forked child: drop this process's copies of the sockets."""
+        for each in (self, *self.light_connections):
+            each.socket.abandon()
 
 
 class Connection(Channel):
@@ -398,13 +381,8 @@ class Connection(Channel):
         second.abort()
 
     async def _connect_to(self, ip: str) -> _Http2:
-        context = None if self._credentials is None else self._credentials.context()
-        _, protocol = await self._loop.create_connection(
-            lambda: _Http2(self._config, self._h2_config, self.live, self._doubt),
-            ip,
-            self._port,
-            ssl=context,
-            server_hostname=None if context is None else self._host,
+        protocol = await self._dial(
+            lambda: _Http2(self._config, self._h2_config, self.live, self._doubt), ip, self._port
         )
         try:
             await protocol.handshake()
@@ -413,6 +391,30 @@ class Connection(Channel):
             raise
         protocol.ip = ip
         return protocol
+
+    async def connect_light(
+        self, offer: messaging_pb2.LightOffer, headers: Mapping[str, str], is_waiting: Callable[[], bool]
+    ) -> LightConnection | None:
+        """Take an offer, or return None unless it came on the current connection, directly. Raises OSError."""
+        if (grpc := self.current) is None or not is_direct(offer, grpc._transport):
+            return None
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            # The same IP address, because a name may stand for several nodes.
+            made = await self._dial(lambda: LightConnection(grpc.light_connections, is_waiting), grpc.ip, offer.port)
+            try:
+                await made.upgrade(headers)
+            except BaseException:
+                made.abort()
+                raise
+        if grpc not in self.live:
+            made.abort()
+            return None
+        return made
+
+    async def _dial[Made: asyncio.BaseProtocol](self, make: Callable[[], Made], ip: str, port: int) -> Made:
+        context = None if self._credentials is None else self._credentials.context()
+        name = None if context is None else self._host
+        return (await self._loop.create_connection(make, ip, port, ssl=context, server_hostname=name))[1]
 
     def close(self) -> None:
         for task in self.tasks:

@@ -331,7 +331,7 @@ async def test_a_forked_child_drops_the_socket_and_no_other_file(tmp_path: Path,
     async with running(tmp_path, instant=True) as node:
         channel = channels.of(str(node.node.address))
         await route(channel)
-        descriptor = protocol_of(channel)._descriptor
+        descriptor = protocol_of(channel).socket.descriptor
 
         def drop_the_socket() -> None:
             channels.abandon()
