@@ -142,7 +142,9 @@ class ProduceLink:
         with closing(stream):
             try:
                 return await self._exchange(stream)
-            except BROKEN as error:
+            except CredentialReplaced:
+                raise
+            except (TallyError, *BROKEN) as error:
                 self._move.failed(error)
                 raise
             finally:

@@ -15,7 +15,7 @@ log = logging.getLogger("tallymq")
 DELAY_S = 0.1
 """A program that sends once and exits does not pay for a second connection."""
 RETRY_S = 60.0
-"""The pause after a light connection could not be made, or was lost."""
+"""The pause after a light connection could not be made, or has failed."""
 PAUSE_S = 0.25
 """How long new frames wait for the replies on gRPC, so that they do not overtake their frames."""
 RESUME_S = 10.0
@@ -42,6 +42,8 @@ class Move:
         self._is_waiting = is_waiting
         self._wake = wake
         self._ready: LightStream | None = None
+        self._ticket = ""
+        """That of the latest offer. It changes with the gRPC connection."""
         self._retry_time = 0.0
 
     @property
@@ -51,6 +53,10 @@ class Move:
 
     async def prepare(self, offer: messaging_pb2.LightOffer) -> None:
         """Open a light stream, and make room for the move until cancelled. Return if the offer is not for this link."""
+        if offer.ticket != self._ticket:
+            # A failure that took the gRPC connection too, such as a restart, says nothing about the light transport.
+            self._ticket = offer.ticket
+            self._retry_time = 0.0
         while self._ready is None:
             # After a restart or an election, all clients get an offer at once.
             delay_s = max(DELAY_S, self._retry_time - asyncio.get_running_loop().time())
