@@ -32,6 +32,9 @@ def keep(draft: Draft, group: GroupState, cursor_id: bytes, cursor: CursorState)
     # A cursor does not know which messages its filter has skipped.
     if (cursor.filter_id or unhandled.filter_id(group, cursor.topic)) != unhandled.NO_FILTER:
         return
+    # Consumers by offsets choose their own start and apply their own filters, and the cursor records neither.
+    if cursor.offsets is not None:
+        return
     key = keys.queue_key(cursor.topic, keys.queue_number_of(cursor_id))
     queue = draft.get(key, QueueState)
     if queue is None or queue.removing:

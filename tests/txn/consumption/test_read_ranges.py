@@ -97,6 +97,16 @@ def test_a_group_with_a_filter_releases_nothing(one_queue, remove):
     assert unread_from(queue) == 0
 
 
+@both_ways
+def test_a_group_that_consumed_by_offsets_from_the_end_releases_nothing(one_queue, remove):
+    queue = one_queue()
+    commit(queue, 2)
+    queue.do(c.CommitOffset("g", "t", 1, 0, 2, is_read=True))
+    assert queue.position.floor_offset == 2
+    remove(queue)
+    assert unread_from(queue) == 0
+
+
 def test_dead_letters_and_their_redriven_copies_wait_for_no_receiver(one_queue):
     queue = one_queue()
     commit(queue, 2)
