@@ -325,13 +325,15 @@ def _disks(cluster_view: Survey) -> Iterator[Finding]:
             message = f"{node} refuses writes: {report.refusal.rstrip('.')}."
             if awaited := _new_replicas(node, cluster_view):
                 message += f" New replicas of {shards_text(awaited)} wait for disk space there."
-            yield Finding("disks", PROBLEM, node, message + contents(report, unreceived), space_advice(report, unreceived))
+            message += contents(report, unreceived)
+            yield Finding("disks", PROBLEM, node, message, space_advice(report, unreceived))
         elif 0 < report.free_bytes < FREE_SPACE_FACTOR * report.free_bytes_min:
             message = (
                 f"The disk of {node} is nearly full: {size_text(report.free_bytes)} free, "
                 f"writes are refused below {size_text(report.free_bytes_min)}."
             )
-            yield Finding("disks", PROBLEM, node, message + contents(report, unreceived), space_advice(report, unreceived))
+            message += contents(report, unreceived)
+            yield Finding("disks", PROBLEM, node, message, space_advice(report, unreceived))
         elif report.refuses_copies and (awaited := _new_replicas(node, cluster_view)):
             message = f"New replicas of {shards_text(awaited)} wait for disk space on {node}."
             yield Finding("disks", NOTICE, node, message, "Free disk space, or give it a larger disk.")
