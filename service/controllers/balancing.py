@@ -2,14 +2,17 @@
 
 A new or returning node leads nothing. So each node periodically checks whether it leads more than its share, and at
 least two shards more than an eligible peer; if so, it transfers some. It uses only what Raft knows about leaders: there
-is no coordinator and no stored state. All shards have the same weight.
+is no coordinator and no stored state.
+
+All shards with queues have the same weight, and are balanced as if there were no others. The empty shards then even out
+the totals, so that the next topic finds them on the nodes that lead the fewest.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from random import Random
 
 import structlog
@@ -19,6 +22,7 @@ from tallymq.service.core.admin.cluster.topology import members_of, places_of
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
+from tallymq.service.core.queries.replica_queries import topic_pages
 from tallymq.service.core.queries.watching import poll_until
 from tallymq.txn.model.types import NodeStage
 from tallymq.txn.queries import lookup
@@ -104,41 +108,60 @@ class LeaderBalancer:
         nodes = (stable & staying).difference(self._node_cooldowns, self._cluster.layout.drained)
         # So would a node with a cut link, and the shard's messages would wait meanwhile.
         nodes -= self._cluster.links.unsteady(self._cluster.now_ms())
-        await self._transfer_surplus(nodes)
+        shards = self._balanced_shards()
+        queue_shards = await self._queue_shards()
+        with_queues = [shard for shard in shards if shard.number in queue_shards]
+        empty = [shard for shard in shards if shard.number not in queue_shards]
+        await self._even_out(nodes, counted=with_queues, movable=with_queues)
+        await self._even_out(nodes, counted=shards, movable=empty)
+
+    async def _queue_shards(self) -> set[int]:
+        """Return the numbers of the shards that have a queue, whether or not this node has a replica of them."""
+        numbers: set[int] = set()
+        for _, page in topic_pages(self._cluster.metadata):
+            numbers.update(number for topic in page for number in topic.queue_shards)
+            await asyncio.sleep(0)
+        return numbers
+
+    async def _even_out(self, nodes: frozenset[str], *, counted: Sequence[Shard], movable: Sequence[Shard]) -> None:
+        """Transfer some of the `movable` shards if this node leads too many of the `counted` ones."""
+        await self._transfer_surplus(nodes, counted, movable)
         if not self._cluster.is_fully_replicated:
-            await self._pass_surplus_on(nodes.difference(self._node_cooldowns))
+            await self._pass_surplus_on(nodes.difference(self._node_cooldowns), counted, movable)
 
     def _balanced_shards(self) -> list[Shard]:
         """Return the shards that may have queues. The metadata shard keeps those that it got under full replication."""
         cluster = self._cluster
         return [*cluster.shards.values()] if cluster.initial_replication_factor == VOTERS_MAX else cluster.data_shards()
 
-    async def _pass_surplus_on(self, nodes: frozenset[str]) -> None:
+    async def _pass_surplus_on(self, nodes: frozenset[str], counted: Sequence[Shard], movable: Sequence[Shard]) -> None:
         """Pass one leadership towards a node that leads too few, but has no replica of the shards led here."""
-        cluster, shards = self._cluster, self._balanced_shards()
-        leading = Counter(shard.leader for shard in shards)
+        cluster = self._cluster
+        leading = Counter(shard.leader for shard in counted)
         if not transfer_target(nodes, leading, cluster.node):
             return
         places = places_of(lookup.nodes(cluster.metadata.view))
         neighbours: dict[str, set[str]] = {}
-        for shard in shards:
+        for shard in movable:
             await asyncio.sleep(0)
             voters = members_of(cluster, cluster.layout, places, shard.number).voters
             neighbours.setdefault(shard.leader, set()).update(voters & nodes)
         to_node = first_in_chain(neighbours, leading, cluster.node)
-        for shard in shards:
+        for shard in movable:
             may_move = shard.is_leader and shard.number not in self._shard_cooldowns
             if may_move and to_node in shard.voters and to_node in self._eligible(shard, nodes):
                 await self._transfer(shard, to_node)
                 return
 
-    async def _transfer_surplus(self, nodes: frozenset[str]) -> None:
+    async def _transfer_surplus(
+        self, nodes: frozenset[str], counted: Sequence[Shard], movable: Sequence[Shard]
+    ) -> None:
         """Transfer this node's surplus leadership to these nodes."""
-        node, shards = self._cluster.node, self._balanced_shards()
-        leading = Counter(shard.leader for shard in shards)
+        node = self._cluster.node
+        leading = Counter(shard.leader for shard in counted)
         share = sum(leading[each] for each in (node, *nodes)) // (len(nodes) + 1)
         # Random order, so that a shard that cannot be transferred does not always block the others.
-        for shard in self._random.sample(shards, len(shards)):
+        for shard in self._random.sample(movable, len(movable)):
             if leading[node] <= share or not transfer_target(nodes, leading, node):
                 return
             # There may be thousands of shards, and each check reads all its followers.

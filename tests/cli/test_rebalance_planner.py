@@ -44,9 +44,32 @@ def test_a_topic_without_keys_comes_to_load_all_nodes(nodes):
     assert list(limitations(plan.after)) == []
 
 
-def test_an_idle_cluster_gets_its_shards():
-    assert len(make_plan(grown_to(9)).after.shards) == 28
+def test_an_idle_cluster_gets_no_shards():
+    assert make_plan(grown_to(9)).is_empty
     assert "too little traffic" in notes_for(grown_to(9))
+
+
+@pytest.mark.parametrize("nodes", [4, 5, 9])
+def test_a_cluster_whose_topics_are_ordered_by_key_gets_no_shards(nodes):
+    cluster = grown_to(nodes, replace(ORDERS, queue_shards=(1, 2, 3)))
+    assert len(make_plan(cluster).after.shards) == 4
+
+
+def test_empty_shards_do_not_keep_two_busy_ones_on_one_node():
+    cluster = grown_to(3, replace(ORDERS, queue_shards=(1, 2, 3)), shard_count=16)
+    cluster = cluster.with_leaders({1: "n1", 2: "n1", 3: "n2"} | dict.fromkeys(range(4, 16), "n3"))
+    assert list(make_plan(cluster).transfers.values()) == ["n3"]
+
+
+def test_a_shard_counts_although_its_queues_have_no_traffic():
+    cluster = grown_to(3).with_leaders(dict.fromkeys(range(4), "n1"))
+    plan = make_plan(replace(cluster, existing_queue_shards=frozenset({1, 2, 3})))
+    assert sorted(plan.transfers.values()) == ["n2", "n3"]
+
+
+def test_a_topic_is_spread_over_empty_shards_that_one_node_leads():
+    cluster = grown_to(3, CLICKS).with_leaders(dict.fromkeys(range(4), "n1"))
+    assert make_plan(cluster).after.overloaded(0.2) == []
 
 
 @pytest.mark.parametrize("topics", [(), (CLICKS,)])
@@ -81,6 +104,8 @@ def test_a_small_topic_is_not_spread_onto_the_busiest_node():
     ("cluster", "note"),
     [
         (grown_to(9, ORDERS), "orders gets no queues, because it is ordered by key. Only a new topic"),
+        (grown_to(9, ORDERS), "Run `tallymq shard add --total 10`, and then `tallymq topic create NAME --order key"),
+        (grown_to(9, ORDERS, shard_count=10), "Run `tallymq topic create NAME --order key --spread --queues 9`"),
         (grown_to(9, replace(ORDERS, queue_weights=(9, 0, 0, 1))), "A few of its queues carry"),
         (grown_to(9, replace(CLICKS, obstacle="of its senders", has_unused_queues=True)), "They need a new topic"),
         (grown_to(3, replace(CLICKS, obstacle="it has keys")), "`tallymq topic update clicks --queues 12`"),
@@ -151,6 +176,13 @@ def test_a_second_plan_is_empty_although_the_rates_vary(plans):
         assert make_plan(replace(plan.after, topics=topics)).is_empty
 
 
+def test_every_added_shard_gets_a_queue(plans):
+    assert any(len(plan.after.shards) > len(plan.before.shards) for plan in plans)
+    for plan in plans:
+        used = {number for topic in plan.after.topics for number in topic.queue_shards}
+        assert used.issuperset(range(len(plan.before.shards), len(plan.after.shards)))
+
+
 def test_only_topics_without_an_obstacle_grow_and_as_the_server_grows_them(plans):
     assert any(plan.grown_topics for plan in plans)
     for plan in plans:
@@ -164,9 +196,10 @@ def test_only_topics_without_an_obstacle_grow_and_as_the_server_grows_them(plans
 @pytest.mark.parametrize("first_balanced_shard", [0, 1])
 def test_the_nodes_own_balancer_keeps_the_planned_leaders(plans, first_balanced_shard):
     for plan in plans:
-        shards = plan.after.shards
-        leading = Counter(shard.leader for shard in shards[first_balanced_shard:])
-        for shard in shards[1:]:
+        shards = {number: plan.after.shards[number] for number in plan.after.queue_shards}
+        leading = Counter(shard.leader for number, shard in shards.items() if number >= first_balanced_shard)
+        shards.pop(0, None)
+        for shard in shards.values():
             eligible = set(shard.voters) - plan.after.drained
             assert shard.leader in eligible
             assert transfer_target(eligible, leading, shard.leader) == ""

@@ -71,3 +71,4 @@ def test_too_few_shards_for_the_nodes_are_noticed_before_a_node_is_saturated():
     assert notice.severity == "notice"
     assert "At most 3 of the 6 nodes" in notice.message
     assert "`tallymq cluster rebalance`" in notice.action
+    assert "`tallymq shard add --total 7`" in notice.action

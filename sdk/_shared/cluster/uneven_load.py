@@ -26,7 +26,8 @@ def uneven_load_notices(cluster_view: Survey) -> Iterator[Notice]:
     is_complete = len(cluster_view.responding) == nodes
     if is_complete and 3 <= cluster_view.replicas_per_shard < nodes and shards < nodes:
         message = f"At most {shards} of the {nodes} nodes can lead a shard that gets new queues."
-        yield "load", cluster_view.cluster, message, f"{REBALANCE} after the last node has joined."
+        action = f"{REBALANCE} after the last node has joined, and {_add_shards(nodes)} before you create a busy topic."
+        yield "load", cluster_view.cluster, message, action
     yield from _saturation_notices(cluster_view)
 
 
@@ -82,9 +83,20 @@ def _spread(topic: admin.BusyTopic, cluster_view: Survey) -> str:
     """Return how to bring a topic to the shards of other nodes."""
     if not topic.ordered_by_key and len(topic.queue_shards) < topic.queue_count_max:
         return f"{REBALANCE}, which gives it queues on other nodes, or says why it cannot."
-    order = " --order key" if topic.ordered_by_key else ""
+    nodes = len(cluster_view.answers)
+    return wider_topic_advice(nodes, cluster_view.shard_count, ordered_by_key=topic.ordered_by_key)
+
+
+def wider_topic_advice(nodes: int, shard_count: int, *, ordered_by_key: bool) -> str:
+    """Return how to create a topic that uses every node, in place of one that cannot reach further shards."""
+    order = " --order key" if ordered_by_key else ""
+    first = f"{_add_shards(nodes)}, and then " if shard_count <= nodes else ""
     return (
-        f"Only a new topic can use more nodes. {REBALANCE}, and then "
-        f"`tallymq topic create NAME{order} --spread --queues {len(cluster_view.answers)}`, "
-        "with the other options of this one."
+        f"Only a new topic can use more nodes. Run {first}`tallymq topic create NAME{order} --spread --queues {nodes}`,"
+        " with the other options of this one."
     )
+
+
+def _add_shards(nodes: int) -> str:
+    """Return the command that gives each node a shard to lead, besides shard 0."""
+    return f"`tallymq shard add --total {nodes + 1}`"

@@ -42,9 +42,9 @@ SHARE_COLUMNS = (
 def rebalance(run: Run, dry_run: bool, yes: bool) -> None:
     """Share the present traffic evenly among the nodes.
 
-    Adds shards, gives queues to busy topics without keys, and places leaders by their traffic. Run it under the usual
-    load, after the last node has joined or left. It is safe to interrupt, but added shards and queues cannot be
-    removed: read the plan first.
+    Places leaders by their traffic, gives queues to busy topics without keys, and adds shards for those queues. Run it
+    under the usual load, after the last node has joined or left. It is safe to interrupt, but added shards and queues
+    cannot be removed: read the plan first.
     """
     _require_no_operation(run)
     plan = make_plan(read_load(run))
@@ -144,10 +144,6 @@ def _print_outcome(printer: Printer, planned: ClusterLoad, reached: ClusterLoad)
 def _print_plan(printer: Printer, plan: Plan, warnings: list[str]) -> None:
     steps = _steps(plan)
     notes = [*warnings, *limitations(plan.after)]
-    if plan.empty_shards:
-        notes.append(
-            f"The plan gives no queues to {len(plan.empty_shards)} of the new shards. New topics will use them."
-        )
     if plan.grown_topics:
         names = ", ".join(topic.name for _, topic in plan.grown_topics)
         notes.append(f"A sample of the messages of {names} shows no key. A key that it has missed may change queues.")

@@ -2,6 +2,7 @@
 
 The nodes' own balancer evens out the number of leaderships, and would undo a placement with uneven numbers. So a node
 that takes a busy shard passes a quiet one on, along a chain of nodes that leaves the numbers as even as they were.
+Like that balancer, this module counts only the shards that have queues. It leaves the empty ones to the balancer.
 """
 
 from __future__ import annotations
@@ -40,9 +41,7 @@ def _even_numbers(cluster: ClusterLoad) -> Transfers:
 def _even_work(cluster: ClusterLoad, tolerance: float) -> Transfers:
     """Return the exchange that helps most, unless it is not worth the pause that each transfer causes."""
     best: Transfers = max(_exchanges(cluster, tolerance), key=lambda each: _gain(cluster, each), default={})
-    # The gain of evening out two nodes that are `tolerance` apart.
-    gain_min = (tolerance * cluster.even_share) ** 2 / 2
-    return best if _gain(cluster, best) > gain_min else {}
+    return best if _gain(cluster, best) > cluster.gain_min(tolerance) else {}
 
 
 def _exchanges(cluster: ClusterLoad, tolerance: float) -> Iterator[Transfers]:
@@ -70,15 +69,16 @@ def _gain(cluster: ClusterLoad, transfers: Transfers) -> float:
 
 def _leadership_counts(cluster: ClusterLoad) -> dict[str, float]:
     counts = dict.fromkeys(cluster.nodes, 0.0)
-    for number, shard in enumerate(cluster.shards):
+    for number in cluster.queue_shards:
         # Whether the balancer counts the metadata shard depends on how the cluster began. A half suits both ways.
-        counts[shard.leader] += 0.5 if number == METADATA_SHARD else 1
+        counts[cluster.shards[number].leader] += 0.5 if number == METADATA_SHARD else 1
     return counts
 
 
 def _possible_transfers(cluster: ClusterLoad) -> Iterator[tuple[int, str, str]]:
-    """Yield each shard with its leader and a node that could lead it. The metadata shard stays where it is."""
-    for number, shard in enumerate(cluster.shards):
+    """Yield each shard that has queues, its leader and a node that could lead it. The metadata shard stays."""
+    for number in sorted(cluster.queue_shards):
+        shard = cluster.shards[number]
         for voter in shard.voters:
             if number != METADATA_SHARD and voter != shard.leader and voter not in cluster.drained:
                 yield number, shard.leader, voter

@@ -60,6 +60,13 @@ class ClusterLoad:
     metadata_takes_queues: bool = False
     zones: Mapping[str, str] = field(default_factory=dict)
     """Each node's zone, over which a shard's replicas are spread."""
+    existing_queue_shards: frozenset[int] = frozenset()
+    """The shards that had a queue when the cluster was read, also of a topic without traffic."""
+
+    @cached_property
+    def queue_shards(self) -> frozenset[int]:
+        """The shards that have a queue, existing or planned. The others are empty."""
+        return self.existing_queue_shards.union(*(topic.queue_shards for topic in self.topics))
 
     @property
     def even_share(self) -> float:
@@ -95,6 +102,10 @@ class ClusterLoad:
     def imbalance(self) -> float:
         """The sum of the squared shares. Unlike the highest share, it also falls if the second busiest node gains."""
         return sum(share**2 for share in self.shares.values())
+
+    def gain_min(self, tolerance: float) -> float:
+        """Return by how much `imbalance` falls if two nodes that are `tolerance` apart are evened out."""
+        return (tolerance * self.even_share) ** 2 / 2
 
     def overloaded(self, tolerance: float) -> list[str]:
         """Return the nodes whose share exceeds an even one by more than this fraction."""

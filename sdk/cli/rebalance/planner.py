@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from tallymq._base.topics import QUEUES_MAX
 from tallymq._shared.cluster.shard_advice import shards_for
-from tallymq._shared.cluster.uneven_load import FIXED_SENDERS
+from tallymq._shared.cluster.uneven_load import FIXED_SENDERS, wider_topic_advice
 from tallymq.cli.rebalance.leaders import Transfers, place_leaders
 from tallymq.cli.rebalance.model import ClusterLoad, Shard, TopicLoad
 
@@ -37,10 +37,10 @@ class Plan:
         return [(old, new) for old, new in zip(self.before.topics, self.after.topics, strict=True) if old != new]
 
     @property
-    def empty_shards(self) -> set[int]:
-        """The added shards that get no queue."""
-        used = {number for topic in self.after.topics for number in topic.queue_shards}
-        return set(range(len(self.before.shards), len(self.after.shards))) - used
+    def fills_added_shards(self) -> bool:
+        """Whether the plan adds shards, and each of them gets a queue."""
+        added = range(len(self.before.shards), len(self.after.shards))
+        return bool(added) and self.after.queue_shards.issuperset(added)
 
     @property
     def transfers(self) -> Transfers:
@@ -51,31 +51,33 @@ class Plan:
 
 def make_plan(cluster: ClusterLoad) -> Plan:
     """Return the plan for a cluster. The plan for its result is empty."""
-    plan = _plan_with(_improved, cluster)
-    added = len(plan.after.shards) - len(cluster.shards)
-    if added and len(plan.empty_shards) == added and len(cluster.shards) > len(cluster.nodes):
-        # Each node can lead a shard already. More would stay empty, so they are added only if they help even so.
-        without_shards = _plan_with(_balanced, cluster)
-        gain = max(without_shards.after.shares.values()) - max(plan.after.shares.values())
-        if gain < GOAL * cluster.even_share:
-            return without_shards
-    return plan
+    on_present_shards = _settled(cluster)
+    if not on_present_shards.overloaded(TOLERANCE):
+        return Plan(cluster, on_present_shards)
+    gain_min = cluster.gain_min(TOLERANCE if on_present_shards == cluster else GOAL)
+    # The second start is what the next run would find. If that run would add shards, this one does.
+    for start in (cluster, on_present_shards):
+        trial = Plan(start, _settled(_with_enough_shards(start)))
+        # Shards cannot be removed again, so each new one must get a queue, and the work must be shared better.
+        if trial.fills_added_shards and on_present_shards.imbalance - trial.after.imbalance > gain_min:
+            return Plan(cluster, _spread_over_more_shards(cluster, {topic.name for topic, _ in trial.grown_topics}))
+    return Plan(cluster, on_present_shards)
 
 
-def _plan_with(improve: Callable[[ClusterLoad, float], ClusterLoad], cluster: ClusterLoad) -> Plan:
-    after = cluster
-    while improve(after, TOLERANCE) != after:
-        after = improve(after, GOAL)
-    return Plan(cluster, after)
+def _spread_over_more_shards(cluster: ClusterLoad, names: set[str]) -> ClusterLoad:
+    """Add the shards, and then grow each of these topics in one step, as the command does."""
+    grown = _with_enough_shards(cluster)
+    for topic in cluster.topics:
+        if topic.name in names:
+            grown = grown.with_queues(topic.name, _spread_queues(topic, grown))
+    return _settled(grown)
 
 
-def _improved(cluster: ClusterLoad, tolerance: float) -> ClusterLoad:
-    # Shards cannot be removed again, so they are added only if the present ones do not suffice.
-    if len(cluster.shards) > len(cluster.nodes):
-        balanced = _balanced(cluster, tolerance)
-        if not balanced.overloaded(tolerance):
-            return balanced
-    return _balanced(_with_enough_shards(cluster), tolerance)
+def _settled(cluster: ClusterLoad) -> ClusterLoad:
+    """Return the cluster once nothing is left to do on the shards that there are."""
+    while _balanced(cluster, TOLERANCE) != cluster:
+        cluster = _balanced(cluster, GOAL)
+    return cluster
 
 
 def _balanced(cluster: ClusterLoad, tolerance: float) -> ClusterLoad:
@@ -118,6 +120,9 @@ def _with_more_queues(cluster: ClusterLoad, tolerance: float) -> ClusterLoad:
     for topic in sorted(cluster.topics, key=lambda each: -each.rate):
         if topic.is_busy and not topic.obstacle and cluster.overloaded(tolerance):
             grown = cluster.with_queues(topic.name, _spread_queues(topic, cluster))
+            if grown.queue_shards != cluster.queue_shards:
+                # The shards that were empty have not been placed yet, and one node may lead them all.
+                grown = grown.with_leaders(place_leaders(grown, tolerance))
             # About the gain of taking the topic from a node that is `tolerance` above the others.
             gain_min = tolerance * cluster.even_share * topic.rate / cluster.rate / 2
             if cluster.imbalance - grown.imbalance > gain_min:
@@ -186,15 +191,12 @@ def _is_in_small_zone(node: str, cluster: ClusterLoad) -> bool:
 
 
 def _remedy(topic: TopicLoad, cluster: ClusterLoad) -> str:
-    nodes = len(cluster.nodes)
     if topic.has_unused_queues:
         return FIXED_SENDERS
     if topic.queue_weights:
         return "A few of its queues carry most of its messages."
     if topic.ordered_by_key:
-        return (
-            f"Only a new topic can use more nodes: `tallymq topic create NAME --order key --spread --queues {nodes}`."
-        )
+        return wider_topic_advice(len(cluster.nodes), len(cluster.shards), ordered_by_key=True)
     queues = len(_spread_queues(topic, cluster))
     if queues > len(topic.queue_shards) and not topic.has_priorities:
         return f"If that does no harm, run `tallymq topic update {topic.name} --queues {queues}`."

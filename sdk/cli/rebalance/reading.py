@@ -67,9 +67,11 @@ def read_load(run: Run) -> ClusterLoad:
     nodes = read_placement(run).nodes
     flows = run.reader.node_flows()
     _require_answers(set(nodes) - flows.keys())
-    topics = _read_topics(run, flows.values())
+    listed = run.reader.list_topics()
+    topics = _read_topics(run, listed, flows.values())
+    queue_shards = frozenset(number for topic in listed for number in topic.queue_shards)
     # Read again, because leaders may have moved during the measurement.
-    cluster = replace(read_placement(run), topics=topics)
+    cluster = replace(read_placement(run), topics=topics, existing_queue_shards=queue_shards)
     growable = next((topic for topic in topics if topic.is_busy and not topic.obstacle), None)
     if growable is None:
         return cluster
@@ -79,7 +81,7 @@ def read_load(run: Run) -> ClusterLoad:
     return replace(cluster, metadata_takes_queues=METADATA_SHARD in added and len(cluster.shards) > 1)
 
 
-def _read_topics(run: Run, flows: Collection[Flows]) -> tuple[TopicLoad, ...]:
+def _read_topics(run: Run, listed: Sequence[Topic], flows: Collection[Flows]) -> tuple[TopicLoad, ...]:
     admin = run.reader
     per_minute = Counter[str]()
     for node in flows:
@@ -89,7 +91,7 @@ def _read_topics(run: Run, flows: Collection[Flows]) -> tuple[TopicLoad, ...]:
             per_minute[consumer.topic] += consumer.acknowledged_per_minute + consumer.failed_per_minute
     if per_minute.total() / 60 < BUSY_RATE_MIN:
         return ()
-    topics = [topic for topic in admin.list_topics() if per_minute[topic.name] and not topic.deleting]
+    topics = [topic for topic in listed if per_minute[topic.name] and not topic.deleting]
     busy = {name for name, count in per_minute.most_common(BUSY_TOPICS_MAX) if count / 60 >= BUSY_RATE_MIN}
     run.printer.say(f"Measuring the traffic for {SAMPLE_S:g} s.")
     earlier = {topic.name: _queues(admin, topic.name) for topic in topics if topic.name in busy}

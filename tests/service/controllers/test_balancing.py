@@ -58,6 +58,25 @@ async def test_a_node_that_leads_all_keeps_its_share(leading: Running) -> None:
     assert await look(leading) == shared
 
 
+async def test_empty_shards_do_not_keep_two_shards_with_queues_on_one_node(leading: Running) -> None:
+    topic = await leading.create_topic(queue_count=2)
+    first, second = (leading.host.shards[number] for number in topic.queue_shards)
+    for number, node in zip(leading.host.shards.keys() - set(topic.queue_shards), ("node-2", "node-3"), strict=True):
+        leading.host.lead(number, node)
+    await look(leading)
+    assert first.leader != second.leader
+
+
+async def test_empty_shards_push_no_shard_with_queues_away(leading: Running) -> None:
+    topic = await leading.create_topic(queue_count=1)
+    shard = leading.host.shards[topic.queue_shards[0]]
+    for each in leading.host.shards.values():
+        if each is not shard:
+            each.caught_up.clear()
+    await look(leading)
+    assert shard.leader == "node-1"
+
+
 async def test_a_flapping_node_gets_nothing(leading: Running) -> None:
     leading.node.events.peer_disconnected("node-2")
     assert await look(leading) == {"node-1": 2, "node-3": 2}
