@@ -165,6 +165,27 @@ def with_overtaken(plans: Sequence[QueuePlan], afterwards: Sequence[QueuePlan]) 
     ]
 
 
+def reapplies_before_split(request: ResetRequest, plans: Sequence[QueuePlan]) -> bool:
+    """Return whether a reset moves only one queue, and reapplies messages whose keys may have left that queue."""
+    moves_one_queue = request.queue is not None and not request.bound
+    plan = plans[0]
+    return moves_one_queue and request.reapply and plan.target_offset < min(plan.split_offset, plan.next_offset)
+
+
+def check_added_queues(topic: TopicInfo, queue: int, plans: Sequence[QueuePlan]) -> None:
+    """Raise Refused if the group has read a queue that took keys from `queue`. `plans` are those of all queues."""
+    count = min(each for each in (*topic.earlier_counts, len(topic.queue_shards)) if queue < each)
+    for plan in plans[queue + count :: count]:
+        if plan.next_offset > plan.first_offset:
+            raise Refused(
+                Error.OUT_OF_RANGE,
+                f"queue {plan.queue} has taken keys from queue {queue}",
+                message="Later messages in an added queue may have overtaken those of this queue. Nothing changed.",
+                hint="Reset all queues together. If the handler adds something, as transfers do, reapply a range with "
+                "--until and --include-overtaken.",
+            )
+
+
 def as_planned(request: ResetRequest, plans: list[QueuePlan]) -> list[QueuePlan]:
     """Return the plans of a reset to the end, which stop where the queues ended in its dry run. Raises Refused."""
     if not request.planned_offsets:
@@ -249,7 +270,7 @@ def reset_message(reset: Reset, finished: bool) -> pb.GroupReset:
 
 def _plan_message(plan: QueuePlan, *, reapply: bool) -> pb.QueueReset:
     fields = asdict(plan)
-    for internal in ("others_redrives", "until_offset", "read_offset"):
+    for internal in ("others_redrives", "until_offset", "read_offset", "split_offset"):
         del fields[internal]
     reapplied = plan.reapplied if reapply else 0
     return pb.QueueReset(**fields, replayed=plan.replayed, skipped=plan.skipped, reapplied=reapplied)

@@ -288,6 +288,9 @@ class Admin:
             if earlier.request_id == request.request_id:
                 return resets.reset_reply(resets.ResetResult(earlier, []))
         plans = resets.as_planned(request, self._reset_plans(request, topic, request.target))
+        if resets.reapplies_before_split(request, plans):
+            of_all_queues = self._reset_plans(resets.ResetRequest(group, topic.name), topic, request.target)
+            resets.check_added_queues(topic, plans[0].queue, of_all_queues)
         plans = resets.with_epoch_ends(plans, can_spare_unread=True)
         if request.bound:
             plans = resets.bounded(plans, self._reset_plans(request, topic, request.bound))

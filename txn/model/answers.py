@@ -146,6 +146,8 @@ class QueuePlan(Struct, frozen=True):
     """The group has never got a message from this offset on. None if that is unknown."""
     overtaken: int = 0
     """How many messages the last reapplied range has left out."""
+    split_offset: int = 0
+    """On a key-ordered topic that has grown, the messages below this offset may have keys that are in added queues."""
 
     @property
     def epoch_end_offset(self) -> int:

@@ -42,7 +42,17 @@ def plan(view: View, group: str, topic: str, topic_id: int, number: int, offset:
         read_offset = max(unhandled.reached_offset(cursor, end), cursor.followed_until)
     overtaken = cursor.reapplied.overtaken if cursor is not None and cursor.reapplied is not None else 0
     return QueuePlan(
-        number, first, end, watermark, next_offset, target, is_trimmed, None, others, read_offset, overtaken
+        number,
+        first,
+        end,
+        watermark,
+        next_offset,
+        target,
+        is_trimmed,
+        others_redrives=others,
+        read_offset=read_offset,
+        overtaken=overtaken,
+        split_offset=0 if queue.split is None else max(queue.split.offsets, default=0),
     )
 
 

@@ -132,6 +132,21 @@ def test_an_unfinished_message_of_the_range_overtakes_the_finished_ones_of_its_k
         reapply(receiver, 0, 2)
 
 
+@on_both
+def test_one_queue_of_a_grown_topic_is_not_reapplied_behind_the_queues_that_took_its_keys(receiver):
+    name = receiver.create(order="key").name
+    send(receiver, 1, 2, 3, 4)
+    receiver.admin.update_topic(name, queues=4)
+    send(receiver, 11, 12, 13, 14)
+    applied(receiver)
+
+    with pytest.raises(OutOfRange, match="has taken keys from queue 0"):
+        receiver.admin.reset_group(name, name, queue=0, to="earliest", reapply=True)
+
+    receiver.admin.reset_group(name, name, queue=0, offset=4, reapply=True)
+    assert applied(receiver) == [13], "the messages from after the growth have kept their queue"
+
+
 def epochs(receiver, count):
     found = []
     for message in receiver.tally.receive(receiver.name, group=receiver.name, limit=count):

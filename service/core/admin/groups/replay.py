@@ -17,8 +17,10 @@ from tallymq.proto.broker_logic.resets import (
     as_planned,
     begin_command,
     bounded,
+    check_added_queues,
     check_reset,
     queues_to_reset,
+    reapplies_before_split,
     with_epoch_ends,
     with_overtaken,
 )
@@ -65,6 +67,9 @@ class ReplayAdmin:
             return ResetResult(await self._until_finished(group, earlier), [])
         topic = self._cluster.topic(request.topic)
         plans = as_planned(request, await self._plan(request, topic, request.target))
+        if reapplies_before_split(request, plans):
+            of_all_queues = await self._plan(ResetRequest(group, topic.name), topic, request.target)
+            check_added_queues(topic, plans[0].queue, of_all_queues)
         is_upgraded = is_supported(self._cluster, metadata, REDELIVERY_CHECKS_VERSION)
         plans = with_epoch_ends(plans, can_spare_unread=is_upgraded)
         if request.bound:
