@@ -64,7 +64,7 @@ class ResetRequest:
 
 @dataclass(frozen=True)
 class ResetResult:
-    """A reset's log entry and its plan. A retry has no plan."""
+    """A reset's log entry and its plan. A retry has no plan, unless its range has left messages out."""
 
     reset: Reset
     plans: list[QueuePlan]

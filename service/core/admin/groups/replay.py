@@ -64,7 +64,8 @@ class ReplayAdmin:
         await self._cluster.catch_up(metadata)
         await find_group(self._cluster, group)
         if not request.dry_run and (earlier := self._logged(group, request.request_id)):
-            return ResetResult(await self._until_finished(group, earlier), [])
+            await self._until_finished(group, earlier)
+            return ResetResult(earlier, await self._plans_if_left_out(request))
         topic = self._cluster.topic(request.topic)
         plans = as_planned(request, await self._plan(request, topic, request.target))
         if reapplies_before_split(request, plans):
@@ -121,6 +122,18 @@ class ReplayAdmin:
             raise Refused(Error.TOPIC_NOT_READY, topic.name)
         return plans
 
+    async def _plans_if_left_out(self, request: ResetRequest) -> list[QueuePlan]:
+        """Plan a finished range again if it has left messages out. A retry must not pass for a complete success."""
+        if request.bound and not request.include_overtaken:
+            # The reset has happened, so an error here would mislead the caller.
+            with suppress(Refused):
+                topic = self._cluster.topic(request.topic)
+                afterwards = await self._plan(request, topic, request.target)
+                plans = with_overtaken(bounded(afterwards, await self._plan(request, topic, request.bound)), afterwards)
+                if any(each.overtaken for each in plans):
+                    return plans
+        return []
+
     async def _refuse_overtaken(self, topic: TopicInfo, planned: PendingReset) -> None:
         async def objection_of(shard: Shard) -> str:
             return await self._cluster.query_leader(check_ranges, shard, topic, planned)
@@ -142,6 +155,5 @@ class ReplayAdmin:
         logged = resets.logged(self._cluster.metadata.view, group)
         return next((reset for reset, _ in logged if reset.request_id == request_id), None)
 
-    async def _until_finished(self, group: str, reset: Reset) -> Reset:
+    async def _until_finished(self, group: str, reset: Reset) -> None:
         await wait_until(lambda: (reset, False) not in resets.logged(self._cluster.metadata.view, group))
-        return reset

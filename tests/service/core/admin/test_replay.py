@@ -6,10 +6,12 @@ from structlog.testing import capture_logs
 from tallymq.proto import FORWARD_KEY, admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic import group_options, search
 from tallymq.service.controllers import group_expiry
+from tallymq.service.core.admin.groups import replay
 from tallymq.service.core.consume import presence
 from tallymq.txn.queries import lookup
 from tests.support.service.consuming import Subscriber, publish
-from tests.support.service.running import SECONDS
+from tests.support.service.publishing import keyed, keys_of_queue, make_ordered_topic
+from tests.support.service.running import SECONDS, batch
 from tests.support.waiting import until
 
 A, GROUP, TOPIC = admin_pb2, "bank-b", "transfers"
@@ -32,6 +34,23 @@ async def test_resuming_and_resetting_wake_a_subscriber(node):
     assert await consumer.texts(4) == ["a"] * 4
     await node.admin.ResetGroup(A.ResetGroupRequest(group=GROUP, topic=TOPIC, to=A.RESET_TO_EARLIEST), timeout=SECONDS)
     assert await consumer.texts(4) == ["a"] * 4
+
+
+async def test_the_retry_of_a_reset_reports_what_its_range_has_left_out(instant, monkeypatch):
+    await make_ordered_topic(instant)
+    await update(instant)
+    (key,) = keys_of_queue(0, 1)
+    await instant.messaging.Publish(messaging_pb2.PublishRequest(batches=[batch("rows", keyed(key, key))]))
+    # The second message overtakes the first, as if it had arrived after the reset's check.
+    monkeypatch.setattr(replay, "needs_check", lambda *_: False)
+    place = {"group": GROUP, "topic": "rows", "queue": 0}
+    await instant.admin.ResetGroup(A.ResetGroupRequest(**place, to=A.RESET_TO_OFFSET, offset=1), timeout=SECONDS)
+    request = A.ResetGroupRequest(**place, to=A.RESET_TO_EARLIEST, until_offset=1, reapply=True, request_id="once")
+    await instant.admin.ResetGroup(request, timeout=SECONDS)
+
+    retried = await instant.admin.ResetGroup(request, timeout=SECONDS)
+
+    assert [each.overtaken for each in retried.queues] == [1]
 
 
 async def test_a_search_is_bounded_and_resumes(instant, monkeypatch):
