@@ -14,6 +14,7 @@ import argparse
 import io
 import json
 import os
+import statistics
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -26,9 +27,14 @@ import psutil
 
 from benchmarks.measure import module
 from benchmarks.processes import CORES, confine
+from benchmarks.sink import usage
+from tallymq import Tally
 from tallymq.cli.bench.load.offer import KINDS
-from tallymq.cli.capacity import model, sources
+from tallymq.cli.capacity import costs, model, sources
 from tests.support.nodes import Cluster
+from tests.support.sdk.adapters import Bank, postgres_bank
+from tests.support.servers import Postgres
+from tests.support.waiting import wait_for
 
 NODES = 3
 NODE_CORES = CORES[: min(NODES, len(CORES) - 1)] or CORES
@@ -39,6 +45,12 @@ CLIENTS = 128
 CALIBRATION = ("transactions", 1024)
 WORKLOADS = (("transactions", 256), ("publish", 4096), ("end-to-end", 2048))
 BLOCK_BYTES = 4096
+OUTBOX_ROWS = 40_000
+OUTBOX_ROUNDS = 3
+FILL_OUTBOX = (
+    "INSERT INTO tallymq_messages (topic, message_key, body) "
+    "SELECT 'shipped', mod(n, 10000), repeat(md5(n::text), 32) FROM generate_series(1, %s) AS n"
+)
 
 
 @contextmanager
@@ -98,15 +110,50 @@ def warm_up(cluster: Cluster) -> None:
 
 
 def fit(seconds: int) -> None:
-    """Print the reference costs of sdk/cli/capacity/model.py as measured on this machine."""
+    """Print the reference costs of sdk/cli/capacity/costs.py as measured on this machine."""
     with new_cluster() as cluster:
         warm_up(cluster)
-        runs = {kind: [bench(cluster, kind, size, seconds) for size in model.SIZES_BYTES] for kind in KINDS}
+        runs = {kind: [bench(cluster, kind, size, seconds) for size in costs.SIZES_BYTES] for kind in KINDS}
     costs = {kind: tuple(round(run["server_cpu_us"] / (NODES + 1), 1) for run in runs[kind]) for kind in KINDS}
     consumed = zip(costs.pop("end-to-end"), costs["publish"], strict=True)
     print(f"MESSAGE_US = {json.dumps(costs).replace('[', '(').replace(']', ')')}")
     print(f"DELIVERY_US = {tuple(round(both - published, 1) for both, published in consumed)}")
     print(f"# others used up to {max(run['others_cores'] for each in runs.values() for run in each):.2f} cores")
+
+
+def ship(cluster: Cluster, bank: Bank, relay_pid: int, rows: int) -> tuple[float, float]:
+    """Let the relay drain a backlog. Return the CPU time for each row in us: the nodes', and the relay's."""
+
+    def cpu_s() -> tuple[float, float]:
+        return sum(node.cpu_s() for node in cluster.nodes), usage(relay_pid)[0]
+
+    with Tally(cluster.url) as tally:
+        goal = tally.admin.describe_topic("shipped").messages + rows
+        with bank.connect() as db:
+            db.execute(FILL_OUTBOX, (rows,))
+        before = cpu_s()
+        wait_for("the relay", lambda: tally.admin.describe_topic("shipped").messages >= goal, 600, pause_s=1)
+    nodes_us, relay_us = ((now - then) * 1e6 / rows for now, then in zip(cpu_s(), before, strict=True))
+    return nodes_us, relay_us
+
+
+def fit_outbox(seconds: int) -> None:
+    """Print the costs of the outbox in sdk/cli/capacity/costs.py, from alternating rounds."""
+    ratios = []
+    with new_cluster() as cluster, Postgres() as server:
+        bank = postgres_bank(server)
+        bank.prepare()
+        cluster.create_topic("shipped", NODES)
+        with subprocess.Popen(module("tallymq.cli", "--server", cluster.url, "relay", bank.url())) as relay:
+            try:
+                ship(cluster, bank, relay.pid, 2_000)  # A warm-up.
+                for _ in range(OUTBOX_ROUNDS):
+                    publish_us = bench(cluster, "publish", 1024, seconds)["server_cpu_us"]
+                    ratios.append([each / publish_us for each in ship(cluster, bank, relay.pid, OUTBOX_ROWS)])
+            finally:
+                relay.terminate()
+    for name, rounds in zip(("OUTBOX_NODES_RATIO", "OUTBOX_SHIPPER_RATIO"), zip(*ratios, strict=True), strict=True):
+        print(f"{name} = {statistics.median(rounds):.2f}  # {', '.join(f'{each:.2f}' for each in rounds)}")
 
 
 def compare_rates(seconds: int) -> float:
@@ -156,7 +203,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=int, default=8, help="measured time of each run (8)")
     parser.add_argument("--fit", action="store_true", help="measure the planner's reference costs instead")
+    parser.add_argument("--fit-outbox", action="store_true", help="measure the outbox's costs, on PostgreSQL")
     given = parser.parse_args()
+    if given.fit_outbox:
+        fit_outbox(given.seconds)
+        return
     if given.fit:
         fit(given.seconds)
         return

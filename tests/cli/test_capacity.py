@@ -13,7 +13,7 @@ from tallymq.admin import HistorySample
 from tallymq.admin._reading import read_all
 from tallymq.cli import command
 from tallymq.cli.bench.nodes import UNKNOWN, node_figures
-from tallymq.cli.capacity import model
+from tallymq.cli.capacity import costs, model
 from tallymq.cli.capacity.model import Workload
 from tallymq.cli.capacity.trend import cpu_full_ms
 from tallymq.proto import admin_pb2 as admin
@@ -98,8 +98,8 @@ def test_the_efficiency_is_that_of_the_published_runs():
         own = [row for row in rows if (row["nodes"], row["shape"]) == (nodes, shape) and row["kind"] != "keyed"]
         return mean(large[0] / small[0] for row in own for large, small in zip(row["large"], row["small"], strict=True))
 
-    for shape, used in (("shared", model.SHARED_EFFICIENCY), ("many", model.LONE_EFFICIENCY)):
-        assert used[1:] == tuple(round(measured(nodes, shape), 2) for nodes in model.MEASURED_NODES[1:])
+    for shape, used in (("shared", costs.SHARED_EFFICIENCY), ("many", costs.LONE_EFFICIENCY)):
+        assert used[1:] == tuple(round(measured(nodes, shape), 2) for nodes in costs.MEASURED_NODES[1:])
 
 
 def test_several_topics_cost_the_measured_multiple_of_one(offline):
@@ -141,7 +141,7 @@ def test_the_loss_of_a_large_cluster_that_was_measured_is_not_counted_twice(with
 
 
 def test_lone_messages_are_padded_only_up_to_what_compaction_allows():
-    live_bytes = 10 * (100 + model.RECORD_BYTES) * 3_600
+    live_bytes = 10 * (100 + costs.RECORD_BYTES) * 3_600
     assert model.plan(Workload(10, 100), 1.0, HOUR_MS).data_bytes == model.LOG_TO_LIVE_MAX * live_bytes
 
 
@@ -318,9 +318,55 @@ def test_a_bench_of_many_clients_gives_the_cost_of_as_many(with_bench):
     assert with_bench(result | {"clients": None}).data["plan"]["cpu_us"] == OF_NODES["server_cpu_us"]
 
 
+def sending_us(offline, *words):
+    return offline("--rate", "1000", "--groups", "0", *words).data["plan"]["cpu_us"]
+
+
+def test_the_processes_that_write_to_one_outbox_cost_the_nodes_nothing(offline):
+    outbox_us = sending_us(offline, "--kind", "outbox", "--clients", "200")
+    assert outbox_us == pytest.approx(costs.OUTBOX_NODES_RATIO * sending_us(offline, "--kind", "publish"), abs=0.2)
+
+
+def test_each_database_with_an_outbox_sends_frames_of_its_own(offline):
+    one_us, many_us = (sending_us(offline, "--kind", "outbox", "--databases", count) for count in ("1", "200"))
+    assert many_us - one_us == pytest.approx(4 * costs.LONE_US["publish"], abs=0.2)
+
+
+def test_three_topics_cost_an_outbox_three_messages(offline):
+    one_us, three_us = (sending_us(offline, "--kind", "outbox", "--topics", count) for count in ("1", "3"))
+    assert three_us == pytest.approx(3 * one_us, abs=0.2)
+
+
+def test_many_consumers_cost_as_much_behind_an_outbox():
+    def delivery_us(kind):
+        workload = Workload(1_000, 1024, kind, clients=200)
+        return workload.reference_us - replace(workload, groups=0).reference_us
+
+    assert delivery_us("outbox") == pytest.approx(delivery_us("transactions"))
+
+
+@pytest.mark.parametrize(("databases", "is_too_little"), [("1", True), ("100", False)])
+def test_a_plan_says_when_the_shippers_cannot_carry_the_rate(bare_cli, databases, is_too_little):
+    planned = bare_cli("plan", "--reference", "--rate", "50k", "--kind", "outbox", "--databases", databases)
+    assert ("which is too little" in planned.out) == is_too_little
+
+
+@pytest.mark.parametrize("words", ["--rate 1 --databases 2", "--rate 1 --kind outbox --databases 0", "--databases 2"])
+def test_a_number_of_databases_is_not_ignored(offline, words):
+    ran = offline(*words.split())
+    assert ran.code == 2
+    assert "--databases" in ran.error["message"]
+
+
+def test_a_cluster_that_shippers_load_gives_the_cost_of_an_outbox(tallymq, server):
+    serve(server, samples([0.8] * 100, stored=40_000, stored_bytes=40_000 * 1024))
+    words = ("--rate", "4000", "--groups", "0", "--kind", "outbox", "--clients", "200")
+    assert tallymq("-o", "json", "plan", *words).data["plan"]["cpu_us"] == 400
+
+
 def test_the_guide_shows_what_the_command_prints(bare_cli):
     examples = re.findall(r"```console\n\$ tallymq (.*?)\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
-    assert len(examples) == 2
+    assert len(examples) == 4
     for words, printed in examples:
         assert bare_cli(*words.split()).out.startswith(printed)
 

@@ -1,1 +1,1 @@
-"""`tallymq plan`: `model` has the arithmetic, `sources` the measured costs, `trend` the forecast for a cluster."""
+"""`tallymq plan`: `model` has the arithmetic, `costs` its inputs, `sources` the nodes' speed, `trend` a forecast."""

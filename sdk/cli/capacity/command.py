@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import textwrap
 from collections.abc import Sequence
@@ -13,7 +14,7 @@ from click.core import ParameterSource
 
 from tallymq._base.formats import duration_text, size_text
 from tallymq._shared.cluster.progress import VOTERS_MAX
-from tallymq.cli.capacity import model, sources
+from tallymq.cli.capacity import costs, model, sources
 from tallymq.cli.capacity.trend import TREND_MS_MIN, node_trend
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
@@ -31,6 +32,7 @@ _NEED_RATE = (
     "kind",
     "groups",
     "clients",
+    "databases",
     "topics",
     "beside",
     "replicas",
@@ -75,6 +77,7 @@ def _disk_size(text: str) -> int:
     examples=(
         "tallymq plan --rate 20000 --size 1KiB --retention 7d",
         "tallymq plan --rate 500 --clients 200",
+        "tallymq plan --rate 3000 --clients 20 --kind outbox",
         "tallymq plan --rate 2000 --topics 3 --beside",
         "tallymq plan --rate 1e9/day --groups 3 --disk 4TB --bench bench.json",
         "tallymq plan",
@@ -85,12 +88,15 @@ def _disk_size(text: str) -> int:
               help="Mean size of a message with its key and headers, after compression.")  # fmt: skip
 @click.option("--retention", "retention_ms", type=_retention, default="7d", show_default=True, metavar="DURATION",
               help="How long messages are kept.")  # fmt: skip
-@click.option("--kind", type=click.Choice(list(model.MESSAGE_US)), default="transactions", show_default=True,
-              help="How messages are sent.")  # fmt: skip
+@click.option("--kind", type=click.Choice(model.KINDS), default="transactions", show_default=True,
+              help="How messages are sent: as half messages, plainly, or through an outbox or the relay.")  # fmt: skip
 @click.option("--groups", type=click.IntRange(0, 1_000), default=1, show_default=True,
               help="Consumer groups that receive each message.")  # fmt: skip
 @click.option("--clients", type=click.IntRange(1, 1_000_000), default=1, show_default=True,
-              help="Client processes that send the messages. Only callers in one process share frames.")  # fmt: skip
+              help="Client processes that send, and that consume in each group. Only callers in one process share "
+                   "frames.")  # fmt: skip
+@click.option("--databases", type=click.IntRange(1, 1_000_000), default=1, show_default=True,
+              help="With --kind outbox: the databases or services that have an outbox each.")  # fmt: skip
 @click.option("--topics", type=click.IntRange(1, 100), default=1, show_default=True,
               help="Topics that each transaction publishes one message to. --rate counts transactions.")  # fmt: skip
 @click.option("--beside", is_flag=True, help="Those topics are on one shard, as after `topic create --beside`.")
@@ -107,6 +113,7 @@ def plan(
     kind: str,
     groups: int,
     clients: int,
+    databases: int,
     topics: int,
     beside: bool,
     replicas: int,
@@ -123,18 +130,16 @@ def plan(
         raise click.UsageError("Give either --bench or --reference, not both.")
     if rate is None:
         _reject_workload_options(click.get_current_context())
-    if topics > 1 and kind != "transactions":
-        raise click.UsageError("--topics needs --kind transactions. For plain messages, give their total as --rate.")
-    if beside and topics == 1:
-        raise click.UsageError("--beside needs --topics of 2 or more.")
+    _check_shape(kind, topics=topics, beside=beside, databases=databases)
     trends: list[Item] | None = None
     if bench is None and not reference:
-        speed, trends = _ask_cluster(run, clients, is_optional=rate is not None and not run.names_servers)
+        is_optional = rate is not None and not run.names_servers
+        speed, trends = _ask_cluster(run, clients, databases if kind == "outbox" else None, is_optional=is_optional)
     else:
         speed = sources.REFERENCE if bench is None else sources.from_bench(bench)
     item: dict[str, object] = {"workload": None, "plan": None, "source": None, "assumptions": [], "trend": trends}
     if rate is not None:
-        workload = model.Workload(rate, size_bytes, kind, groups, replicas, clients, topics, beside)
+        workload = model.Workload(rate, size_bytes, kind, groups, replicas, clients, topics, beside, databases)
         found = model.plan(workload, speed.slowdown, retention_ms, disk_bytes_max)
         assumptions = [speed.note, *_assumptions(workload, found)]
         item["workload"] = _workload_item(workload) | {"retention_ms": retention_ms}
@@ -147,10 +152,22 @@ def plan(
         _print_trends(run, trends, is_first=rate is None)
 
 
+def _check_shape(kind: str, *, topics: int, beside: bool, databases: int) -> None:
+    """Raise UsageError for options that contradict each other."""
+    if topics > 1 and kind == "publish":
+        raise click.UsageError("--topics needs --kind transactions or outbox. For plain messages, add up the rates.")
+    if beside and topics == 1:
+        raise click.UsageError("--beside needs --topics of 2 or more.")
+    if databases > 1 and kind != "outbox":
+        raise click.UsageError("--databases needs --kind outbox.")
+
+
 def _workload_item(workload: model.Workload) -> dict[str, object]:
     item = asdict(workload)
     if workload.topics == 1:
         del item["topics"], item["beside"]
+    if workload.kind != "outbox":
+        del item["databases"]
     return item
 
 
@@ -161,7 +178,9 @@ def _reject_workload_options(context: click.Context) -> None:
             raise click.UsageError(f"{each.opts[0]} needs --rate.")
 
 
-def _ask_cluster(run: Run, clients: int, *, is_optional: bool) -> tuple[sources.Speed, list[Item] | None]:
+def _ask_cluster(
+    run: Run, clients: int, databases: int | None, *, is_optional: bool
+) -> tuple[sources.Speed, list[Item] | None]:
     """Return the cluster's speed and its nodes' trends. Raises Failure, unless no answer is needed and none comes."""
     try:
         cluster = run.reader.survey()
@@ -175,7 +194,7 @@ def _ask_cluster(run: Run, clients: int, *, is_optional: bool) -> tuple[sources.
     if missing := [answer.node for answer in cluster.answers if answer.node not in histories]:
         note = f"The load of {', '.join(missing)} is unknown. {sources.REFERENCE.note}"
         return sources.Speed(1.0, sources.REFERENCE.source, note), trends
-    return sources.from_history(histories, cluster.replicas_per_shard, clients), trends
+    return sources.from_history(histories, cluster.replicas_per_shard, clients, databases), trends
 
 
 def _assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
@@ -190,7 +209,12 @@ def _assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
         "The network figures leave out rebuilding a replica, which adds up to 64 MiB/s.",
         "Topics, or the queues of a busy one, are spread evenly over the shards.",
     ]
-    if workload.topics > 1:
+    if workload.kind == "outbox":
+        assumptions.append(
+            "The databases share the rate evenly, and each shipper has a core like a node's. The databases' own work"
+            " is not counted, and may be the limit."
+        )
+    elif workload.topics > 1:
         assumptions.append(
             "Several topics cost a multiple of one that was measured for up to three, with one decision for all. The"
             " load that the CPU costs are from is taken to have one topic for each transaction."
@@ -206,7 +230,7 @@ def _assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
 
 
 def _scaling_assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
-    largest = model.MEASURED_NODES[-1]
+    largest = costs.MEASURED_NODES[-1]
     basis = f"is extrapolated: it was measured up to {largest} nodes" if found.nodes > largest else "was measured"
     share = f"Each of {found.nodes} nodes carries {workload.efficiency(found.nodes):.0%} of what it would"
     return [
@@ -217,6 +241,12 @@ def _scaling_assumptions(workload: model.Workload, found: model.Plan) -> list[st
 
 
 def _clients_assumption(workload: model.Workload) -> str:
+    if workload.kind == "outbox":
+        return (
+            "One shipper sends each database's messages in batches, however many processes write them. Each group has"
+            f" {workload.clients:,} consuming process{'' if workload.clients == 1 else 'es'} (--clients), so"
+            f" {workload.lone_share:.0%} of the deliveries pay for frames of their own."
+        )
     if workload.clients == 1:
         return (
             "The callers are in one client process, or a few, and share frames. Many processes with one request each,"
@@ -232,7 +262,7 @@ def _print_plan(
     run: Run, workload: model.Workload, retention_ms: int, found: model.Plan, assumptions: Sequence[str]
 ) -> None:
     rate = f"{workload.rate:,.0f}" if workload.rate >= 100 else f"{workload.rate:.3g}"
-    kind = "transactions" if workload.kind == "transactions" else "messages"
+    kind = "transactions" if workload.kind == "transactions" or workload.topics > 1 else "messages"
     groups = f"{workload.groups} consumer group{'' if workload.groups == 1 else 's'}"
     each = f" in each of {found.clusters:,} clusters" if found.clusters > 1 else ""
     total = f", {found.clusters * found.nodes:,} in all" if found.clusters > 1 else ""
@@ -256,11 +286,21 @@ def _print_plan(
         # With a lower replication factor, the cluster spreads every topic's queues by itself.
         option = "--spread" if workload.replicas == VOTERS_MAX else "--queues"
         lines["Busy topics"] = f"spread a topic over the shards above {found.shard_rate:,}/s (`topic create {option}`)"
+    if found.shipper_rate is not None:
+        lines["Each outbox"] = _outbox_text(workload, found.shipper_rate)
     run.printer.lines(lines, [Column(title, title) for title in lines])
     run.printer.heading("\nAssumptions:")
     for assumption in assumptions:
         run.printer.heading(textwrap.fill(assumption, 100, initial_indent="- ", subsequent_indent="  ",
                                           break_on_hyphens=False))  # fmt: skip
+
+
+def _outbox_text(workload: model.Workload, shipper_rate: int) -> str:
+    limit = f"up to {shipper_rate:,}/s"
+    needed = math.ceil(workload.rate / max(shipper_rate, 1))
+    if needed <= workload.databases:
+        return limit
+    return f"{limit}, which is too little: divide the senders among {needed:,} databases (--databases)"
 
 
 def _bits(bytes_per_s: int) -> str:

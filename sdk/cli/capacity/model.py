@@ -1,4 +1,4 @@
-"""Sizes a cluster for a workload. benchmarks/capacity.py checks the formulas.
+"""Sizes a cluster for a workload. `costs` has the measured values, and benchmarks/capacity.py checks the formulas.
 
 With R replicas and N nodes left after the loss of one:
 
@@ -8,6 +8,8 @@ With R replicas and N nodes left after the loss of one:
   delivery is assumed to add as much as a transaction.
 - A transaction with several topics has a message for each, which multiplies its deliveries and data. Sending it costs
   a measured multiple of a transaction with one topic. Beyond three topics, each adds as much as the third.
+- With an outbox, a message costs a measured multiple of a plain publish, however many topics its transaction has. The
+  senders are then the shippers, one for each database. Each gets 70% of the rate at which it uses one core.
 - A topic on one shard gets 70% of the rate at which its leader uses one core.
 - A node's share of the messages is R / N, and at most all. It leads 1 / N.
 - The efficiency is what a node carries, as a share of what it would among three: the mean of the measured ratios
@@ -29,51 +31,22 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from tallymq._shared.cluster.shard_advice import shards_for
+from tallymq.cli.capacity import costs
 
+KINDS = ("transactions", "publish", "outbox")
 NODES_MAX = 32
 RATE_SHARE = 0.7
 """The part of the sustainable rate that a plan uses while one node is lost."""
 DISK_SHARE = 0.8
 DISK_FIXED_BYTES = 2 << 30
 """The log kept for followers, the free space below which writes are rejected, one segment and the reserve."""
-
-# CPU time of a follower on the reference machine, with 256 concurrent callers of the SDK. A leader takes twice as much.
-# Larger messages also make for more group commits, so it is not linear. `benchmarks.capacity --fit` prints the values.
-SIZES_BYTES = (64, 1024, 8192)
-MESSAGE_US = {"transactions": (20.5, 25.0, 94.0), "publish": (9.0, 13.5, 68.0)}
-DELIVERY_US = (20.0, 21.0, 32.0)
-# What a message adds if it shares no frame. From 128 clients of one caller each, on Intel Xeon cores.
-LONE_US = {"transactions": 330.0, "publish": 150.0}
-LONE_DELIVERY_US = LONE_US["transactions"]
-"""An estimate: a lease and an acknowledgement are two commands too."""
-CLIENT_FRAMES_PER_S = 100
-"""A client that sends more messages than this puts several into a frame, since a busy leader takes 10 ms to answer."""
-
-# The nodes' CPU time in ms for a transaction with 1, 2 and 3 topics, by whether they are on one shard. Only the ratios
-# are used. From the Python SDK with 16 callers, and with one. Two topics on one shard are interpolated.
-SHARED_TOPICS_MS = {False: (2.6, 10.4, 17.2), True: (2.6, 6.25, 9.9)}
-LONE_TOPICS_MS = {False: (9.3, 31.5, 42.2), True: (9.3, 11.5, 13.7)}
-
-# The rate of one cluster, as a share of that of the same nodes in separate clusters of three. Each value is the mean of
-# the runs without keys in benchmarks/results/scale_out/rounds.json.
-MEASURED_NODES = (3, 6, 9, 15)
-SHARED_EFFICIENCY = (1.0, 0.88, 0.88, 0.83)
-LONE_EFFICIENCY = (1.0, 0.97, 0.86, 0.71)
-
-RECORD_BYTES = 20
-"""Log and store space per message besides its content."""
-PADDING_BYTES_PER_MESSAGE = 10_000
-"""The log pads each group commit to 4 KiB, and a lone message takes two or three group commits."""
-PADDING_BYTES_PER_S = 1_200_000
-"""The padding of a node that commits as often as it can. It falls as the node gets busier and its batches grow."""
-PADDING_SHARE_MIN = 0.3
 LOG_TO_LIVE_MAX = 5
 """Segments with less live data than this ratio allows are compacted."""
 
 
 @dataclass(frozen=True)
 class Workload:
-    """A steady stream of messages. `kind` is a key of MESSAGE_US, and each of `groups` consumes every message."""
+    """A steady stream of messages. `kind` is one of KINDS, and each of `groups` consumes every message."""
 
     rate: float
     size_bytes: int
@@ -81,16 +54,18 @@ class Workload:
     groups: int = 1
     replicas: int = 3
     clients: int = 1
-    """The processes that send the messages. Each group is taken to have as many."""
+    """The processes that send the messages, unless an outbox does. Each group is taken to have as many."""
     topics: int = 1
     """The topics of a transaction, with one message each. Rates and CPU times are then per transaction."""
     beside: bool = False
     """Whether those topics are on one shard."""
+    databases: int = 1
+    """With the kind "outbox": the outboxes that share the rate, each of which has one working shipper."""
 
     @property
     def stored_bytes(self) -> int:
         """What a replica stores for each unit of `rate`."""
-        return self.topics * (self.size_bytes + RECORD_BYTES)
+        return self.topics * (self.size_bytes + costs.RECORD_BYTES)
 
     @property
     def shards_used(self) -> int:
@@ -99,18 +74,42 @@ class Workload:
 
     @property
     def lone_share(self) -> float:
-        """The part of the messages that pay for frames of their own. The reference costs include the first client's."""
-        frames_per_s = (self.clients - 1) * CLIENT_FRAMES_PER_S
+        """The part of the messages for which the clients pay frames of their own."""
+        return self._lone_share_of(self.clients)
+
+    @property
+    def lone_sent_share(self) -> float:
+        """The same for sending alone. With an outbox, one shipper sends for all the processes of its database."""
+        return self._lone_share_of(self.databases if self.kind == "outbox" else self.clients)
+
+    def _lone_share_of(self, processes: int) -> float:
+        # The reference costs include the frames of the first process.
+        frames_per_s = (processes - 1) * costs.CLIENT_FRAMES_PER_S
         return frames_per_s / max(frames_per_s, self.rate, 1)
 
     @property
     def reference_us(self) -> float:
         """A follower's CPU time per message on the reference machine."""
-        deliveries = self.topics * self.groups
-        shared_us = self._for_topics(SHARED_TOPICS_MS[self.beside]) * self._at_size(MESSAGE_US[self.kind])
-        shared_us += deliveries * self._at_size(DELIVERY_US)
-        lone_us = self._for_topics(LONE_TOPICS_MS[self.beside]) * LONE_US[self.kind] + deliveries * LONE_DELIVERY_US
-        return shared_us + self.lone_share * lone_us
+        delivery_us = self._at_size(costs.DELIVERY_US) + self.lone_share * costs.LONE_DELIVERY_US
+        return self._sending_us + self.topics * self.groups * delivery_us
+
+    @property
+    def _sending_us(self) -> float:
+        if self.kind == "outbox":
+            # The shipper publishes each topic's rows by themselves, so no decision spans several shards.
+            shared_us = self.topics * costs.OUTBOX_NODES_RATIO * self._at_size(costs.MESSAGE_US["publish"])
+            lone_us = self.topics * costs.LONE_US["publish"]
+        else:
+            one_topic_us = self._at_size(costs.MESSAGE_US[self.kind])
+            shared_us = self._for_topics(costs.SHARED_TOPICS_MS[self.beside]) * one_topic_us
+            lone_us = self._for_topics(costs.LONE_TOPICS_MS[self.beside]) * costs.LONE_US[self.kind]
+        return shared_us + self.lone_sent_share * lone_us
+
+    @property
+    def shipper_us(self) -> float:
+        """The outbox shipper's own CPU time for each unit of `rate`, on the reference machine."""
+        # The ratio refers to three nodes, which are a leader that counts twice and two followers.
+        return self.topics * costs.OUTBOX_SHIPPER_RATIO * 4 * self._at_size(costs.MESSAGE_US["publish"])
 
     def _for_topics(self, costs_ms: tuple[float, float, float]) -> float:
         """Return the cost of sending a transaction, as a multiple of that with one topic."""
@@ -120,16 +119,17 @@ class Workload:
 
     def _at_size(self, values: tuple[float, float, float]) -> float:
         """Interpolate between SIZES_BYTES, and extend the nearest line beyond them."""
-        low = int(self.size_bytes > SIZES_BYTES[1])
-        slope = max(0.0, values[low + 1] - values[low]) / (SIZES_BYTES[low + 1] - SIZES_BYTES[low])
-        return values[low] + slope * (self.size_bytes - SIZES_BYTES[low])
+        low = int(self.size_bytes > costs.SIZES_BYTES[1])
+        slope = max(0.0, values[low + 1] - values[low]) / (costs.SIZES_BYTES[low + 1] - costs.SIZES_BYTES[low])
+        return values[low] + slope * (self.size_bytes - costs.SIZES_BYTES[low])
 
     def efficiency(self, nodes: int) -> float:
         """Return what a node of a cluster of this size carries, as a share of what it would in a cluster of three."""
-        if nodes <= max(self.replicas, MEASURED_NODES[0]):
+        if nodes <= max(self.replicas, costs.MEASURED_NODES[0]):
             return 1.0
-        shared, lone = _efficiency(SHARED_EFFICIENCY, nodes), _efficiency(LONE_EFFICIENCY, nodes)
-        return shared + self.lone_share * (lone - shared)
+        shared, lone = _efficiency(costs.SHARED_EFFICIENCY, nodes), _efficiency(costs.LONE_EFFICIENCY, nodes)
+        lone_share = max(self.lone_sent_share, self.lone_share if self.groups else 0.0)
+        return shared + lone_share * (lone - shared)
 
     def slowdown(self, cluster_cpu_us: float, nodes: int) -> float:
         """Return the ratio to the reference machine of a cluster whose nodes together took this long per message."""
@@ -138,10 +138,11 @@ class Workload:
 
 def _efficiency(measured: Sequence[float], nodes: int) -> float:
     """Interpolate between MEASURED_NODES. Beyond them, each doubling loses the same share as on average up to there."""
-    if nodes > MEASURED_NODES[-1]:
-        return math.pow(measured[-1], math.log(nodes / MEASURED_NODES[0], MEASURED_NODES[-1] / MEASURED_NODES[0]))
-    high = bisect_left(MEASURED_NODES, nodes)
-    part = (nodes - MEASURED_NODES[high - 1]) / (MEASURED_NODES[high] - MEASURED_NODES[high - 1])
+    sizes = costs.MEASURED_NODES
+    if nodes > sizes[-1]:
+        return math.pow(measured[-1], math.log(nodes / sizes[0], sizes[-1] / sizes[0]))
+    high = bisect_left(sizes, nodes)
+    part = (nodes - sizes[high - 1]) / (sizes[high] - sizes[high - 1])
     return measured[high - 1] + part * (measured[high] - measured[high - 1])
 
 
@@ -162,6 +163,8 @@ class Plan:
     network_out_bytes_per_s: int
     shard_rate: int
     """The most that a topic on one shard should get, which leaves its leader the same headroom as a node."""
+    shipper_rate: int | None
+    """The most that one database's outbox should get, with the same headroom. None without an outbox."""
 
 
 def replica_share(replicas: int, nodes: int) -> float:
@@ -178,8 +181,10 @@ def sustainable_rate(workload: Workload, slowdown: float, nodes: int) -> float:
 def written_bytes_per_s(workload: Workload, slowdown: float, nodes: int) -> float:
     """Return how fast the data of one of `nodes` nodes grows, before any compaction."""
     node_rate = workload.rate * replica_share(workload.replicas, nodes)
-    spare = max(PADDING_SHARE_MIN, 1 - workload.rate / sustainable_rate(workload, slowdown, nodes))
-    padding = min(PADDING_BYTES_PER_MESSAGE * workload.shards_used * node_rate, PADDING_BYTES_PER_S * spare / slowdown)
+    spare = max(costs.PADDING_SHARE_MIN, 1 - workload.rate / sustainable_rate(workload, slowdown, nodes))
+    padding = min(
+        costs.PADDING_BYTES_PER_MESSAGE * workload.shards_used * node_rate, costs.PADDING_BYTES_PER_S * spare / slowdown
+    )
     return node_rate * workload.stored_bytes + padding
 
 
@@ -214,6 +219,7 @@ def _sized(workload: Workload, slowdown: float, retention_ms: int, clusters: int
     stored_per_s = written_bytes_per_s(replace(workload, rate=rate), slowdown, left)
     data_bytes = min(stored_per_s, LOG_TO_LIVE_MAX * live_per_s) * retention_ms / 1000
     copies_sent = workload.replicas - 1 + workload.groups
+    shipper_rate = math.floor(RATE_SHARE * 1e6 / (workload.shipper_us * slowdown))
     return Plan(
         clusters=clusters,
         nodes=nodes,
@@ -226,4 +232,5 @@ def _sized(workload: Workload, slowdown: float, retention_ms: int, clusters: int
         network_in_bytes_per_s=math.ceil(live_per_s),
         network_out_bytes_per_s=math.ceil(rate / left * copies_sent * workload.stored_bytes),
         shard_rate=math.floor(RATE_SHARE * 1e6 * workload.shards_used / (2 * workload.reference_us * slowdown)),
+        shipper_rate=shipper_rate if workload.kind == "outbox" else None,
     )

@@ -96,8 +96,13 @@ def _bad(reason: str) -> click.BadParameter:
     return click.BadParameter(f"not a usable result of `tallymq bench -o json`: {reason}.", param_hint="--bench")
 
 
-def from_history(histories: Mapping[str, Sequence[HistorySample]], replicas: int, clients: int = 1) -> Speed:
-    """Return the speed that the last five minutes of every node show, or REFERENCE if no node was busy enough."""
+def from_history(
+    histories: Mapping[str, Sequence[HistorySample]], replicas: int, clients: int = 1, databases: int | None = None
+) -> Speed:
+    """Return the speed that the last five minutes of every node show, or REFERENCE if no node was busy enough.
+
+    `databases` is given if the plan is for an outbox. The history does not tell shipped rows from plain publishes.
+    """
     cores = stored = prepared = stored_bytes = acknowledged = busiest = 0.0
     for history in histories.values():
         samples = history[-RECENT_SAMPLES:]
@@ -112,8 +117,11 @@ def from_history(histories: Mapping[str, Sequence[HistorySample]], replicas: int
     if busiest < BUSY_CORES or stored < 1:
         return Speed(1.0, REFERENCE.source, f"The cluster has too little load to measure. {REFERENCE.note}")
     size_bytes = round(stored_bytes / stored)
-    kind = "transactions" if 2 * prepared >= stored else "publish"
-    workload = Workload(stored, size_bytes, kind, round(acknowledged / stored), replicas, clients)
+    plain_kind = "publish" if databases is None else "outbox"
+    kind = "transactions" if 2 * prepared >= stored else plain_kind
+    workload = Workload(
+        stored, size_bytes, kind, round(acknowledged / stored), replicas, clients, databases=databases or 1
+    )
     note = f"CPU costs are from the cluster's last five minutes: {kind}, {size_text(size_bytes)} at {stored:,.0f}/s."
     if clients > 1:
         note += f" That load is taken to come from {clients:,} clients too; if not, use --bench or --reference."
