@@ -15,8 +15,23 @@ class FailingProgram(NamedTuple):
 
 PROGRAMS: list[FailingProgram] = []
 
-SURFACE: dict[str, str] = {}
-"""The step for each fact of the last release's surface that has changed."""
+_AWAITED = "counts as a coroutine function for frameworks"
+SURFACE = {
+    "python tallymq.AsyncReceivedMessage.*": _AWAITED,
+    "python tallymq.AsyncSaga.start": _AWAITED,
+    "python tallymq.AsyncTally.publish": _AWAITED,
+    "python tallymq.admin.AsyncAdmin.*": _AWAITED,
+}
+"""The step for each fact of the last release's surface that has changed.
+
+A `*` stands for one name. It covers no signature, and nothing that is gone.
+"""
+
+
+def rule_for(name: str, *, is_gone: bool) -> str:
+    """Return the key that `SURFACE` needs for a changed fact."""
+    owner, _, member = name.rpartition(".")
+    return f"{owner}.*" if f"{owner}.*" in SURFACE and member.isidentifier() and not is_gone else name
 
 
 def upgrading_steps() -> str:

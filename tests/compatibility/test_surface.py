@@ -11,7 +11,7 @@ import click
 import msgspec
 import pytest
 
-from tests.compatibility.breaks import PROGRAMS, SURFACE, upgrading_steps
+from tests.compatibility.breaks import PROGRAMS, SURFACE, rule_for, upgrading_steps
 from tests.compatibility.comparison import breaks
 from tests.compatibility.releases import cases, recordings, run_python
 from tests.compatibility.schemas import schema_facts
@@ -42,8 +42,9 @@ def current(tmp_path_factory):
 def test_everything_that_a_release_offered_is_still_there(current):
     released = {name: fact for name, fact in load(SURFACES[-1]).items() if not is_retired(name)}
     broken = {name: found for name, fact in released.items() if (found := breaks({name: fact}, current))}
-    assert [broken[name] for name in broken.keys() - SURFACE] == []
-    assert SURFACE.keys() - broken == set()
+    rules = {name: rule_for(name, is_gone=name not in current) for name in broken}
+    assert [broken[name] for name, rule in rules.items() if rule not in SURFACE] == []
+    assert SURFACE.keys() - rules.values() == set()
 
 
 def test_each_intended_break_has_its_step_in_the_changelog():
