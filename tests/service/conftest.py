@@ -1,6 +1,7 @@
 """Nodes for tests of the service."""
 
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from tests.support import certificates
 from tests.support.operations import admin_of
 from tests.support.ports import free_ports
 from tests.support.service.bootstrapped import MEMBERS, settle
+from tests.support.service.light import Producers
 from tests.support.service.running import Running, running
 
 
@@ -46,6 +48,13 @@ async def leader(tmp_path: Path) -> AsyncIterator[Running]:
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         await settle(node)
         yield node
+
+
+@pytest.fixture(params=["grpc", "light"])
+async def producers(request: pytest.FixtureRequest) -> AsyncIterator[Producers]:
+    """Opens Produce streams, on each transport in turn."""
+    with closing(Producers(request.param)) as made:
+        yield made
 
 
 @pytest.fixture

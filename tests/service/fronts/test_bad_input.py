@@ -127,14 +127,13 @@ def decisions_of(known: Known) -> list[tuple[str, bytes]]:
     return [*frames, ("REPEATED_FIELD", both.SerializeToString() + field(4, b""))]
 
 
-async def refusals_of(node: Running, frames: list[tuple[str, bytes]]) -> list[tuple[int, str, bool]]:
+async def refusals_of(stream, frames: list[tuple[str, bytes]]) -> list[tuple[int, str, bool]]:
     """Return the stream's replies to these frames: correlation ID, error name and `definite` flag."""
-    stream = node.channel.stream_stream("/tallymq.v1.Messaging/Produce")()
     for _, raw in frames:
         await stream.write(raw)
     seen = []
     for _ in frames:
-        reply = M.ProduceReply.FromString(await stream.read())
+        reply = await stream.read()
         refusal = reply.decide.results[0].refusal if reply.HasField("decide") else reply.refusal
         seen.append((reply.correlation, refusal.name, refusal.definite))
     await stream.done_writing()
@@ -143,7 +142,7 @@ async def refusals_of(node: Running, frames: list[tuple[str, bytes]]) -> list[tu
 
 
 @pytest.mark.parametrize("kind", ["publish", "prepare", "decide"])
-async def test_bad_frames_of_a_stream_are_refused_one_by_one(node: Running, kind: str) -> None:
+async def test_bad_frames_of_a_stream_are_refused_one_by_one(node: Running, producers, kind: str) -> None:
     known = await known_things(node)
     before = node.state()
     if kind == "decide":
@@ -155,7 +154,7 @@ async def test_bad_frames_of_a_stream_are_refused_one_by_one(node: Running, kind
     # An unparsable frame, or one with a duplicate field, is rejected before its correlation ID is trusted.
     unread = ("MALFORMED_REQUEST", "REPEATED_FIELD")
     expected = [(0 if name in unread else place, name, True) for place, (name, _) in enumerate(frames, start=1)]
-    assert await refusals_of(node, frames) == sorted(expected)
+    assert await refusals_of(await producers.open(node.channel), frames) == sorted(expected)
     assert node.state() == before
 
 

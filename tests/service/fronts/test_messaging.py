@@ -82,9 +82,9 @@ async def test_the_first_decision_wins(node: Running) -> None:
     assert await visible(node) == ["a"]
 
 
-async def test_a_stream_carries_publishes_halves_and_decisions(node: Running) -> None:
+async def test_a_stream_carries_publishes_halves_and_decisions(node: Running, producers) -> None:
     await node.create_topic(queue_count=1)
-    stream = node.messaging.Produce()
+    stream = await producers.open(node.channel)
     published = M.PublishRequest(batches=[batch("transfers", bodies("p"), 0, 1)])
     prepared = M.PrepareRequest(
         identity=M.FrameIdentity(instance=7, sequence=1),
@@ -119,9 +119,11 @@ async def test_a_stream_carries_publishes_halves_and_decisions(node: Running) ->
 
 
 @pytest.mark.long
-async def test_all_frames_of_a_stream_are_answered_despite_the_in_flight_limit(instant_small: Running) -> None:
+async def test_all_frames_of_a_stream_are_answered_despite_the_in_flight_limit(
+    instant_small: Running, producers
+) -> None:
     await instant_small.create_topic(queue_count=1)
-    stream = instant_small.messaging.Produce()
+    stream = await producers.open(instant_small.channel)
     count = 200
 
     async def write() -> None:

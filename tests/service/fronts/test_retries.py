@@ -156,8 +156,8 @@ async def test_a_send_that_is_stored_in_part_has_no_retry_time_without_a_request
     assert (await advice(http, "POST /v1/messages", json=body | {"request_id": "a"}))[0]
 
 
-async def test_a_frame_that_may_be_stored_is_retryable_only_with_an_identity(lost: Http) -> None:
-    stream = lost.node.messaging.Produce(timeout=SECONDS)
+async def test_a_frame_that_may_be_stored_is_retryable_only_with_an_identity(lost: Http, producers) -> None:
+    stream = await producers.open(lost.node.channel)
     for identified, kind, call, form in [
         (1, "publish", lost.node.messaging.Publish, messaging_pb2.PublishRequest),
         (2, "prepare", lost.node.messaging.Prepare, messaging_pb2.PrepareRequest),

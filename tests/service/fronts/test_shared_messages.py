@@ -67,10 +67,10 @@ async def publish_with(stream, topic: str, group: str, commit: M.Decision) -> tu
     ],
 )
 async def test_piggybacked_decisions_are_handled_first_and_independently(
-    instant: Running, group: str, topic: str, outcomes: tuple[str, str], texts: list[str]
+    instant: Running, producers, group: str, topic: str, outcomes: tuple[str, str], texts: list[str]
 ) -> None:
     await instant.create_topic(queue_count=1)
-    stream = instant.messaging.Produce(timeout=SECONDS)
+    stream = await producers.open(instant.channel)
     assert await publish_with(stream, topic, group, await prepare_half(stream)) == outcomes
     assert await visible(instant) == texts
 

@@ -106,14 +106,18 @@ async def test_the_sdk_holds_back_only_the_shed_topic_and_keeps_its_order(instan
     assert [receipt.offset for receipt in await asyncio.gather(*shed)] == [*range(1, 21)]
 
 
-async def test_a_stream_that_ignores_retry_times_is_paused(instant, tally, monkeypatch):
+async def test_a_stream_that_ignores_retry_times_is_paused(instant, tally, producers, monkeypatch):
     overload(instant, monkeypatch, policy.Stage.SHED_BULK)
     monkeypatch.setattr(produce, "monotonic", lambda: 0.0)
     pauses, left_s = [], ReadPause.left_s
     monkeypatch.setattr(ReadPause, "left_s", lambda *given: pauses.append(left_s(*given)) or pauses[-1])
     frame = pb.ProduceRequest(publish=pb.PublishRequest(batches=[batch("bulk", bodies("x"), 0, 1)]))
-    stream = instant.messaging.Produce(iter([frame] * (REJECTIONS_PER_S + 1)), timeout=SECONDS)
-    assert {reply.refusal.name async for reply in stream} == {"LOAD_SHED"}
+    stream = await producers.open(instant.channel)
+    for _ in range(REJECTIONS_PER_S + 1):
+        await stream.write(frame)
+    await stream.done_writing()
+    assert {(await stream.read()).refusal.name for _ in range(REJECTIONS_PER_S + 1)} == {"LOAD_SHED"}
+    assert not await stream.read()
     assert (pauses[0], pauses[-1]) == (0, pytest.approx(1 / REJECTIONS_PER_S))
 
 

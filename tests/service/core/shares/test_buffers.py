@@ -150,10 +150,10 @@ async def test_growth_under_the_alarm_brings_partly_sent_messages_within_the_byt
     assert parts.core.clients.links == links
 
 
-async def test_an_idle_produce_stream_does_not_keep_its_last_frame(node_server, monkeypatch):
+async def test_an_idle_produce_stream_does_not_keep_its_last_frame(node_server, producers, monkeypatch):
+    stream = await producers.open(await node_server.channel(), node_server.options("acme")["metadata"])
     frames, take = [], ProduceStream._take
     monkeypatch.setattr(ProduceStream, "_take", lambda self, raw: (frames.append(raw), take(self, raw)))
-    stream = MessagingStub(await node_server.channel()).Produce(**node_server.options("acme"))
     await stream.write(messaging_pb2.ProduceRequest(correlation=1))
     await stream.read()
     frames.append(bytes(100))
