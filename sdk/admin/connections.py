@@ -18,7 +18,7 @@ class Connection:
     Attributes:
         server: The node or gateway.
         address: The client's host and port.
-        protocol: Such as "grpc", "http", "mqtt" or "rocketmq".
+        protocol: Such as "grpc", "light", "http", "mqtt" or "rocketmq".
         user: Who made its latest call; None if that was anonymous.
         credential: The id of that caller's access key, "jwt" or "certificate".
         client_id: What an MQTT or RocketMQ client calls itself.

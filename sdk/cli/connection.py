@@ -23,7 +23,7 @@ COLUMNS = (
 _FILTERS = (
     ("--node", "node", "NAME", "Only those to this node or gateway."),
     ("--address", "address", "HOST[:PORT]", "Only those from there."),
-    ("--protocol", "protocol", "NAME", "Only those of this protocol, such as grpc, http, mqtt or rocketmq."),
+    ("--protocol", "protocol", "NAME", "Only those of this protocol, such as grpc, light, http, mqtt or rocketmq."),
     ("--user", "user", "NAME", "Only those of this user."),
     ("--tenant", "tenant", "NAME", "Only those of this tenant's users."),
     ("--client-id", "client_id", "ID", "Only those with this MQTT or RocketMQ client id."),
