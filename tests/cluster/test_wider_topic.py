@@ -41,6 +41,11 @@ def commands(step):
     return [shlex.split(line)[1:] for block in blocks(step, "sh") for line in block.splitlines()]
 
 
+def statements(step, bank):
+    postgresql, mysql = blocks(step, "sql")
+    return (mysql if bank.dialect == "mysql" else postgresql).splitlines()
+
+
 def run(operated, *lines):
     for words in lines:
         ran = operated.tallymq("--timeout", "60s", *words)
@@ -73,11 +78,11 @@ class Shop:
         return Tally(self.url, service=service, database=self.bank.url(), timeout_s=END_S, **options)
 
     def start_receivers(self):
-        clients = [self.client("stock") for _ in range(2)]
-        for tally in clients:
+        for _ in range(2):
+            tally = self.client("stock")
             exec(blocks(2, "python")[0], {"tally": tally, "record_sale": record_sale})
             self.stack.enter_context(tally)
-        return clients
+            tally.start()
 
     def start_senders(self):
         words = [sys.executable, "-P", "-m", "tallymq.cli", "--server", self.url, "relay", self.bank.url()]
@@ -110,7 +115,13 @@ class Shop:
         """Wait until each customer has a further sale from this topic."""
         (after,) = self.bank.ask("SELECT coalesce(max(id), 0) FROM sale")[0]
         query = f"SELECT DISTINCT customer FROM sale WHERE topic = '{topic}' AND id > {after}"
-        wait_for(f"sales from {topic}", lambda: len(self.bank.ask(query)) == sum(map(len, CUSTOMERS.values())), END_S)
+
+        def has_all():
+            for sender in self.senders:
+                assert not sender.done(), sender.exception()
+            return len(self.bank.ask(query)) == sum(map(len, CUSTOMERS.values()))
+
+        wait_for(f"sales from {topic}", has_all, END_S, pause_s=0.5)
 
 
 def insert_order(db, customer):
@@ -170,7 +181,7 @@ def test_each_order_arrives_once_and_in_order_through_the_move_and_back_to_three
 
         run(operated, *commands(1), *commands(2))
         shop.start_receivers()
-        bank.do(*blocks(3, "sql"))
+        bank.do(*statements(3, bank))
         shop.start_senders()
         shop.wait_for_sales("orders")
 
@@ -178,7 +189,7 @@ def test_each_order_arrives_once_and_in_order_through_the_move_and_back_to_three
         run(operated, ["group", "pause", "stock", "--topic", "orders"])
         stored = sum(queue["next_offset"] for queue in queues("orders"))
         wait_for("a backlog", lambda: sum(q["next_offset"] for q in queues("orders")) > stored + 50, END_S, pause_s=0.5)
-        bank.do(*blocks(4, "sql"))
+        bank.do(*statements(4, bank))
         wait_for("new messages", lambda: sum(q["next_offset"] for q in queues("orders-2")) > 50, END_S, pause_s=0.5)
         run(operated, ["group", "resume", "stock", "--topic", "orders"])
 
@@ -207,28 +218,34 @@ def test_each_order_arrives_once_and_in_order_through_the_move_and_back_to_three
         pytest.param("mariadb", marks=pytest.mark.needs_mariadb),
     ]
 )
-def viewed(request):
-    """A database with the page's view."""
+def named(request):
+    """A database that has the topic's name, as after step 3."""
     bank = {"postgres": postgres_bank, "mariadb": mariadb_bank}[request.param](request.getfixturevalue(request.param))
     bank.prepare()
-    bank.do("DROP VIEW IF EXISTS orders_topic", *blocks(3, "sql"))
+    bank.do(f"DROP {'TABLE' if bank.dialect == 'mysql' else 'VIEW'} IF EXISTS orders_topic", *statements(3, bank))
     return bank
 
 
-def test_the_switch_waits_for_a_transaction_that_has_read_the_old_name(viewed):
-    postgresql, mysql = re.findall(r"`(SET lock_.*?)`", PAGE)
-    with closing(viewed.connect()) as sender, closing(viewed.connect()) as operator:
-        sender.cursor().execute("SELECT name FROM orders_topic")
-        operator.cursor().execute(mysql if viewed.dialect == "mysql" else postgresql)
+def read_name(bank, cursor):
+    postgresql = re.search(r'"(SELECT name .*?)"', PAGE)[1]
+    mysql = re.search(r"`(SELECT name .*?)`", PAGE)[1]
+    cursor.execute(mysql if bank.dialect == "mysql" else postgresql)
+    return cursor.fetchone()[0]
+
+
+def test_the_switch_waits_for_a_transaction_that_has_read_the_old_name(named):
+    limit, switch = statements(4, named)
+    with closing(named.connect()) as sender, closing(named.connect()) as operator:
+        read_name(named, sender.cursor())
+        operator.cursor().execute(limit)
         with pytest.raises((psycopg.errors.LockNotAvailable, pymysql.OperationalError), match="timeout"):
-            operator.cursor().execute(*blocks(4, "sql"))
+            operator.cursor().execute(switch)
 
 
-def test_a_snapshot_from_before_the_switch_reads_the_new_name(viewed):
-    with closing(viewed.connect()) as sender:
+def test_a_snapshot_from_before_the_switch_reads_the_new_name(named):
+    with closing(named.connect()) as sender:
         cursor = sender.cursor()
         cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         cursor.execute("SELECT balance FROM account")
-        viewed.do(*blocks(4, "sql"))
-        cursor.execute("SELECT name FROM orders_topic")
-        assert cursor.fetchone() == ("orders-2",)
+        named.do(*statements(4, named))
+        assert read_name(named, cursor) == "orders-2"
