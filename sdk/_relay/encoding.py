@@ -32,6 +32,9 @@ _BASIC_DATE = re.compile(r"((?:19|20)\d{6})(\d{4}|\d{6})?")
 """Matches a date such as 20310506, with an optional time. Read as a Unix time, such a number of 8, 12 or 14 digits
 would be before 1977 or after 2500.
 """
+KEYS_HEADER = "tallymq-keys"
+PRIORITY_HEADER = "tallymq-priority"
+"""In a row's headers, these carry the two fields of a message that have no column. Consumers see neither header."""
 _check_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 
@@ -68,6 +71,8 @@ def _encode(values: Mapping[str, bytes], number: str, derived_ids: set[str], *, 
             raise ValueError("The row has both a body and body_bytes.")
         headers = _headers(values.get("headers", b""))
         derived_from = headers.pop(DERIVED_HEADER, b"")
+        search_keys = _field(headers, KEYS_HEADER, list[str], "a JSON array of strings") or []
+        priority = _field(headers, PRIORITY_HEADER, int, "a whole number") or 0
         if with_id:
             headers.setdefault("id", values.get("source_id", b""))
         if content_type := _content_type(values.get("body", b"")):
@@ -77,7 +82,9 @@ def _encode(values: Mapping[str, bytes], number: str, derived_ids: set[str], *, 
             values.get("body") or values.get("body_bytes", b""),
             key=values.get("message_key") or values.get("key_bytes", b""),
             tag=_tag(values.get("tag", b"")),
+            keys=search_keys,
             headers=dict(headers),
+            priority=priority,
             deliver_at=_delivery_time(values.get("deliver_at", b"")),
         )
         # A value without a colon was copied from another message, like the other reserved headers.
@@ -150,6 +157,16 @@ def _headers(value: bytes) -> dict[str, bytes]:
         }
     except msgspec.DecodeError, ValueError, RecursionError:
         raise ValueError("The headers are not a JSON object.") from None
+
+
+def _field[Value](headers: dict[str, bytes], name: str, kind: type[Value], expected: str) -> Value | None:
+    """Take a field of the message out of the headers. Raises ValueError."""
+    if name not in headers:
+        return None
+    try:
+        return msgspec.json.decode(headers.pop(name), type=kind)
+    except msgspec.DecodeError, ValueError, RecursionError:
+        raise ValueError(f"The header {name} is not {expected}.") from None
 
 
 def _content_type(body: bytes) -> bytes:
