@@ -66,6 +66,8 @@ type database struct {
 	// forbidsSetConfig is set once PostgreSQL has refused that function. Handlers then have no bound and no keepalives.
 	forbidsSetConfig atomic.Bool
 
+	relay relayWatch
+
 	mu sync.Mutex
 	// former are the servers that this process has seen replaced, oldest first. Producers go on using such a stamp
 	// until each has noticed the change, so it still counts as this database.

@@ -23,7 +23,8 @@ const leftMax = 256
 // Flush has repeated the decision of a Transact or a handler.
 //
 // Flush waits neither for open transactions nor for later ones, and does not use the database. The messages of
-// Store.Enqueue are the relay's to send. After Close, Flush reports whether the client has left nothing to a check.
+// Config.Relay and Store.Enqueue are the relay's to send. After Close, Flush reports whether the client has left
+// nothing to a check.
 func (c *Client) Flush(ctx context.Context) bool {
 	undecided := &c.producer.undecided
 	for _, failed := range undecided.takeFailed() {

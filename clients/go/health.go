@@ -18,8 +18,8 @@ const (
 type Health struct {
 	// Live is for a liveness probe. It is false only if a restart can help, and never because of an outage.
 	Live bool
-	// Ready is for alerts, and for the readiness probe of a worker. An outage of the broker makes it false, so keep it
-	// out of the probe of a service that answers requests.
+	// Ready is for alerts, and for the readiness probe of a worker. An outage of the broker or of the relay makes it
+	// false, so keep it out of the probe of a service that answers requests.
 	Ready bool
 	// Problems says what is wrong, and names the broker or the database if that is the cause. The log has the errors.
 	// A background loop that keeps failing, a refusal of checks, messages whose rows another database session holds, and
@@ -104,6 +104,7 @@ func (b *broker) reportHealth(h *Health) {
 }
 
 func (s *Store[Tx]) reportHealth(h *Health) {
+	s.db.relay.reportHealth(h)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {

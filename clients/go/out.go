@@ -117,6 +117,11 @@ func (o *Out) add(message Message) error {
 		}
 		return o.rejection
 	}
+	if o.client.config.Relay {
+		if err := o.client.readyForOutbox(&message, record); err != nil {
+			return o.savepoints.NoteFailure(err)
+		}
+	}
 	o.messages = append(o.messages, encode(&message, record))
 	o.traces = append(o.traces, trace)
 	return nil
@@ -206,6 +211,7 @@ func (o *Out) identify(topic string, record *pb.Record) bool {
 }
 
 // IDs returns the ids of the messages in the order of Publish, once Transact has returned nil or ErrOutcomeUnknown.
+// With Config.Relay it returns none, because a message gets its id when the relay sends it.
 func (o *Out) IDs() []ID {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -50,7 +50,7 @@ func addTrace(record *pb.Record, trace map[string]string) {
 
 // startPreparing begins the span in which a transaction's messages are stored.
 func (o *Out) startPreparing(ctx context.Context) tracing.Span {
-	subject := tracing.Subject{Topic: o.messages[0].topic, Batch: o.traces}
+	subject := tracing.Subject{Topic: o.messages[0].topic, Batch: o.traces, IsForOutbox: o.client.config.Relay}
 	if slices.ContainsFunc(o.messages, func(m outgoing) bool { return m.topic != subject.Topic }) {
 		subject.Topic = ""
 	}

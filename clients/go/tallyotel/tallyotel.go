@@ -104,9 +104,13 @@ func attributesOf(operation tracing.Operation, subject tracing.Subject) []attrib
 			attribute.Int("messaging.message.body.size", subject.BodyBytes),
 			attribute.Int("messaging.tallymq.attempt", subject.Attempt))
 	case tracing.PrepareAll:
+		path := "service"
+		if subject.IsForOutbox {
+			path = "outbox"
+		}
 		attributes = append(attributes,
 			attribute.Int("messaging.batch.message_count", len(subject.Batch)),
-			attribute.String("messaging.tallymq.delivery_path", "service"))
+			attribute.String("messaging.tallymq.delivery_path", path))
 	}
 	return attributes
 }

@@ -18,6 +18,7 @@ type command struct {
 	Result                                            json.RawMessage
 	DelayMs                                           int `json:"delay_ms"`
 	Immediate                                         bool
+	Fields                                            *fields
 	payload
 
 	Node, Service, Group, Mode, Payload string

@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"time"
 
 	"tallymq.example/tallymq"
@@ -31,7 +32,28 @@ type quotedValues struct {
 	Time   time.Time   `json:"time"`
 }
 
+// fields are the optional parts of a message.
+type fields struct {
+	Tag         string
+	Headers     map[string]string
+	SearchKeys  []string `json:"search_keys"`
+	Priority    int
+	DeliverAtMs int64 `json:"deliver_at_ms"`
+}
+
 func messageOf(c command) tallymq.Message {
+	message := plainMessageOf(c)
+	if f := c.Fields; f != nil {
+		message.Tag = f.Tag
+		maps.Copy(message.Headers, f.Headers)
+		message.SearchKeys = f.SearchKeys
+		message.Priority = f.Priority
+		message.DeliverAt = time.UnixMilli(f.DeliverAtMs)
+	}
+	return message
+}
+
+func plainMessageOf(c command) tallymq.Message {
 	switch {
 	case c.Text != nil:
 		return tallymq.Message{Topic: c.Topic, Key: c.Key, Body: []byte(*c.Text)}

@@ -18,8 +18,6 @@ type service[Tx any] struct {
 	store      *tallymq.Store[Tx]
 	exec       func(ctx context.Context, tx Tx, statement string) error
 	execInPool func(ctx context.Context, statement string) error
-	// transactPlainly runs a transaction without the library, for the relay.
-	transactPlainly func(ctx context.Context, work func(Tx) error) error
 }
 
 // run serves until the command "stop". It returns the error of a start that has failed.
@@ -118,11 +116,6 @@ func (s service[Tx]) startConsumers(running *sync.WaitGroup) <-chan error {
 
 func (s service[Tx]) transact(ctx context.Context, id string) error {
 	ready := event{Event: "ready", ID: id}
-	if s.settings.Mode == "relay" {
-		return s.transactPlainly(ctx, func(tx Tx) error {
-			return s.obey(ctx, ready, tx, nil)
-		})
-	}
 	return s.store.Transact(ctx, func(tx Tx, out *tallymq.Out) error { return s.obey(ctx, ready, tx, out) })
 }
 
@@ -166,7 +159,7 @@ func (s service[Tx]) handle(ctx context.Context, tx Tx, m *tallymq.Delivery, out
 	return s.obey(ctx, handling, tx, out)
 }
 
-// obey runs a transaction's commands, until one of them ends it. Without out, it publishes through the outbox.
+// obey runs a transaction's commands, until one of them ends it.
 func (s service[Tx]) obey(ctx context.Context, first event, tx Tx, out *tallymq.Out) error {
 	queue := make(chan command, 64)
 	queues.Store(first.ID, queue)
@@ -191,11 +184,7 @@ func (s service[Tx]) obey(ctx context.Context, first event, tx Tx, out *tallymq.
 		case "pool_sql":
 			err = s.execInPool(ctx, next.SQL)
 		case "publish":
-			if out == nil {
-				err = s.store.Enqueue(ctx, tx, messageOf(next))
-			} else {
-				err = out.Publish(messageOf(next))
-			}
+			err = out.Publish(messageOf(next))
 		case "plain_publish":
 			err = s.publishPlainly(ctx, next)
 		case "return":

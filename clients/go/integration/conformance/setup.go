@@ -32,6 +32,7 @@ func configOf(settings command) tallymq.Config {
 		Timeout:           milliseconds(settings.TimeoutMs),
 		CircuitBreaker:    settings.CircuitBreaker,
 		IndependentHalves: settings.IndependentHalves,
+		Relay:             settings.Mode == "relay",
 		CheckAfter:        milliseconds(settings.CheckAfterMs),
 		Logger:            slog.New(logEmitter{}),
 	}
@@ -101,9 +102,6 @@ func runWithPgx(settings command, client *tallymq.Client, url string) error {
 		store:      must(tallypgx.New(client, pool)),
 		exec:       func(ctx context.Context, tx pgx.Tx, text string) error { return errorOf(tx.Exec(ctx, text)) },
 		execInPool: func(ctx context.Context, text string) error { return errorOf(pool.Exec(ctx, text)) },
-		transactPlainly: func(ctx context.Context, work func(pgx.Tx) error) error {
-			return pgx.BeginFunc(ctx, pool, work)
-		},
 	}.run()
 }
 
@@ -125,16 +123,5 @@ func runWithSQL(settings command, client *tallymq.Client, db *sql.DB, dialect ta
 			return errorOf(tx.ExecContext(ctx, text))
 		},
 		execInPool: func(ctx context.Context, text string) error { return errorOf(db.ExecContext(ctx, text)) },
-		transactPlainly: func(ctx context.Context, work func(tallysql.Tx) error) error {
-			tx, err := db.BeginTx(ctx, nil)
-			if err != nil {
-				return err
-			}
-			defer tx.Rollback()
-			if err := work(tx); err != nil {
-				return err
-			}
-			return tx.Commit()
-		},
 	}.run()
 }

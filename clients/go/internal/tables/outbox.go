@@ -6,6 +6,13 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
+const (
+	// insertRowsMax keeps a statement within the 999 parameters of older SQLite versions.
+	insertRowsMax = IDsMax / 4
+	// insertBytesMax is the most record bytes in an INSERT of several rows. MySQL limits the size of a statement.
+	insertBytesMax = 1 << 20
+)
+
 // OutboxRow is a message that waits in tallymq_outbox for a relay.
 type OutboxRow struct {
 	Group, Topic, Key         string
@@ -21,12 +28,55 @@ func OutboxKeyHash(topic, key string) int64 {
 	return int64(xxhash.Sum64String(topic+"\x00"+key) - 1<<63)
 }
 
-// Enqueue inserts a row into the outbox.
-func (c Conn) Enqueue(ctx context.Context, row OutboxRow) error {
-	key := append([]byte{}, row.Key...) // Never nil, which a driver would store as NULL.
-	return c.run(ctx, "INSERT INTO tallymq_outbox (producer_group, topic, key_hash, txn_id, message_key, record, "+
-		"delivery_time_ms, created_ms) VALUES (?, ?, ?, '', ?, ?, ?, ?)",
-		row.Group, row.Topic, OutboxKeyHash(row.Topic, row.Key), key, row.Record, row.DeliveryTimeMs, row.CreatedMs)
+// Enqueue inserts rows into the outbox, with one statement unless they are many. Their ids have the order of the slice.
+func (c Conn) Enqueue(ctx context.Context, rows []OutboxRow) error {
+	for len(rows) > 0 {
+		count := fitInStatement(rows)
+		var args []any
+		for _, row := range rows[:count] {
+			key := append([]byte{}, row.Key...) // Never nil, which a driver would store as NULL.
+			args = append(args, row.Group, row.Topic, OutboxKeyHash(row.Topic, row.Key), key, row.Record, row.DeliveryTimeMs, row.CreatedMs)
+		}
+		sql := "INSERT INTO tallymq_outbox (producer_group, topic, key_hash, txn_id, message_key, record, " +
+			"delivery_time_ms, created_ms) VALUES " + repeat("(?, ?, ?, '', ?, ?, ?, ?)", count)
+		if err := c.run(ctx, sql, args...); err != nil {
+			return err
+		}
+		rows = rows[count:]
+	}
+	return nil
+}
+
+// fitInStatement returns how many of the first rows one INSERT takes. A row that is too large goes alone.
+func fitInStatement(rows []OutboxRow) int {
+	size := 0
+	for count, row := range rows {
+		size += len(row.Record)
+		if count == insertRowsMax || count > 0 && size > insertBytesMax {
+			return count
+		}
+	}
+	return len(rows)
+}
+
+// Backlog is what a producer group has in the outbox. It changes whenever a relay works for the group.
+type Backlog struct {
+	// OldestRow is the id of the oldest row that waits, or "". A rejected row waits for an operator, and does not count.
+	OldestRow                string
+	LeaseToken, LeaseUntilMs string
+}
+
+// Backlog looks at a producer group's rows and at its relay's lease.
+func (c Conn) Backlog(ctx context.Context, group string) (Backlog, error) {
+	// ORDER BY selects the index that skips rejected rows.
+	row, err := c.row(ctx, "SELECT (SELECT row_id FROM tallymq_outbox WHERE producer_group = ? AND txn_id = '' "+
+		"AND refusal IS NULL ORDER BY txn_id, row_id LIMIT 1), "+
+		"(SELECT token FROM tallymq_relay WHERE producer_group = ?), "+
+		"(SELECT until_ms FROM tallymq_relay WHERE producer_group = ?)", group, group, group)
+	if err != nil {
+		return Backlog{}, err
+	}
+	return Backlog{OldestRow: row[0], LeaseToken: row[1], LeaseUntilMs: row[2]}, nil
 }
 
 // Abort keeps a transaction of PostgreSQL from committing, unless it rolls back to a savepoint. In the other dialects,

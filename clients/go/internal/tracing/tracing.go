@@ -26,6 +26,8 @@ type Subject struct {
 	Headers map[string]string
 	// Batch has the trace headers of each message, for PrepareAll.
 	Batch []map[string]string
+	// IsForOutbox says that PrepareAll inserts rows for the relay.
+	IsForOutbox bool
 	// These are for Process and Check.
 	Group              string
 	Attempt, BodyBytes int
