@@ -91,6 +91,31 @@ for (const stack of STACKS) {
   });
 }
 
+test("the start logs the relay's command", async (t) => {
+  const lines: string[] = [];
+  const log = (text: string) => lines.push(text);
+  const service = await Service.start(t, "driver", { ...RELAY, logger: { info: log, warn() {}, error() {} } });
+  await waitFor("the command", async () => lines.length > 0);
+  const url = IS_POSTGRES ? "postgresql://bank@127.0.0.1:\\d+/postgres" : "mysql://root@.+:\\d+/bank";
+  assert.match(`${lines}`, new RegExp(`tallymq relay '${url}' --group ${service.name} --server 127.0.0.1:1$`));
+});
+
+test("wrong search keys and priorities are refused", async (t) => {
+  const service = await Service.start(t, "driver", { mode: "test" });
+  const wrong = [{ searchKeys: "17" }, { searchKeys: [17] }, { searchKeys: [""] }, { searchKeys: labelsUpTo(17) }];
+  for (const options of [...wrong, { priority: 10 }, { priority: 0.5 }]) {
+    const sent = service.tally.send(service.topic, "a", { key: "k", ...options } as never);
+    await assert.rejects(sent, new RegExp(`\`${Object.keys(options)}\` must be`));
+  }
+});
+
+test("the mode test shows search keys and the priority", async (t) => {
+  const { tally, topic } = await Service.start(t, "driver", { mode: "test" });
+  await tally.send(topic, "a", { key: "k", searchKeys: ["17"], priority: 3 });
+  const [sent] = await tally.testing().published();
+  assert.deepEqual([sent?.searchKeys, sent?.priority], [["17"], 3]);
+});
+
 test("the relay's rows of publishAll equal those of publish, and a rollback that overtakes them leaves none", async (t) => {
   const service = await Service.start(t, "driver", RELAY);
   const { tally, topic, stack } = service;

@@ -74,7 +74,11 @@ export async function createService(settings: Start, handler: Handler<unknown>):
     tracing: settings.tracing,
     databaseKeepalive: settings.database_keepalive,
     databaseTcpTimeoutMs: settings.database_tcp_timeout_ms,
-    logger: { warn: (text) => log("warning", text), error: (text) => log("error", text) },
+    logger: {
+      info: (text) => console.error(text),
+      warn: (text) => log("warning", text),
+      error: (text) => log("error", text),
+    },
   };
   const options = {
     group: settings.group,

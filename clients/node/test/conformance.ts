@@ -15,9 +15,16 @@ import {
 } from "./conformance-service.js";
 import { run } from "./stacks.js";
 
+type Fields = {
+  tag: string;
+  headers: Record<string, string>;
+  search_keys: string[];
+  priority: number;
+  deliver_at_ms: number;
+};
 type Step =
   | { command: "sql" | "pool_sql"; id: string; sql: string }
-  | { command: "publish"; id: string; topic: string; key: string; label: string }
+  | { command: "publish"; id: string; topic: string; key: string; label: string; fields?: Fields }
   | { command: "plain_publish"; id: string; topic: string; key: string; label: string; immediate: boolean }
   | { command: "return"; id: string; result?: unknown }
   | { command: "postpone"; id: string; delay_ms: number }
@@ -34,6 +41,12 @@ type Command =
 const transactions = new Map<string, PassThrough>();
 const cancellers = new Map<string, AbortController>();
 let handlerCount = 0;
+
+function optionsOf(fields: Fields | undefined) {
+  if (!fields) return {};
+  const { tag, headers, search_keys, priority, deliver_at_ms } = fields;
+  return { tag, headers, searchKeys: search_keys, priority, deliverAt: new Date(deliver_at_ms) };
+}
 
 async function runSteps({ stack, tally }: Service, id: string, tx: unknown, signal: AbortSignal): Promise<unknown> {
   const steps = addAbortSignal(signal, new PassThrough({ objectMode: true }));
@@ -52,7 +65,12 @@ async function runSteps({ stack, tally }: Service, id: string, tx: unknown, sign
       if (step.command === "sql") await run(stack, tx, step.sql);
       if (step.command === "pool_sql") await run(stack, stack.pool, step.sql);
       if (step.command === "publish")
-        await tally.publish(tx, step.topic, { label: step.label }, { key: step.key, signal });
+        await tally.publish(
+          tx,
+          step.topic,
+          { label: step.label },
+          { key: step.key, signal, ...optionsOf(step.fields) },
+        );
       if (step.command === "plain_publish")
         await tally.send(step.topic, { label: step.label }, { key: step.key, immediate: step.immediate });
       emit("ready", { id });

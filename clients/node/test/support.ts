@@ -44,7 +44,7 @@ export class Service {
       topics: [this.topic],
       // No check covers for the client.
       checkAfterMs: 3_600_000,
-      logger: { warn: log, error: log },
+      logger: { info: () => {}, warn: log, error: log },
       ...options,
     });
   }

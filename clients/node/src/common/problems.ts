@@ -144,9 +144,14 @@ export class Problems {
     this.log(level, `${event}: ${detail}`);
   }
 
+  /** Logs what is no problem, but must be seen. */
+  inform(text: string): void {
+    this.log(this.#logger.info ? "info" : "warn", text);
+  }
+
   log(level: keyof Logger, text: string, ...thrown: [unknown?]): void {
     try {
-      this.#logger[level](`TallyMQ: ${text}`, ...thrown);
+      this.#logger[level]?.(`TallyMQ: ${text}`, ...thrown);
     } catch {
       // A broken logger must not end a background loop.
     }

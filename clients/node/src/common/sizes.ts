@@ -5,8 +5,8 @@ const MESSAGES_MAX = 1_000;
 const BYTES_MAX = 3 << 20;
 
 /** Estimates the bytes of a message in a call. JSON's punctuation stands in for protobuf's framing. */
-export function sizeOf({ topic, key, tag, headers, body }: Message): number {
-  return Buffer.byteLength(JSON.stringify([topic, key, tag, headers])) + (body?.length ?? 0);
+export function sizeOf({ topic, key, tag, headers, keys, body }: Message): number {
+  return Buffer.byteLength(JSON.stringify([topic, key, tag, headers, keys])) + (body?.length ?? 0);
 }
 
 /** Returns the messages in their order, in parts that each fit into one call or statement. */

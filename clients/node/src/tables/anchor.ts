@@ -127,8 +127,14 @@ export class Anchor {
 }
 
 function relayValues(db: Session, message: Derived): Fragment {
-  const { derivedFrom } = message;
-  const headers = JSON.stringify({ ...message.headers, ...(derivedFrom && { "tallymq-derived": derivedFrom }) });
+  const { derivedFrom, keys, priority } = message;
+  // The fields that have no column travel as headers, which the relay takes out again.
+  const headers = JSON.stringify({
+    ...message.headers,
+    ...(derivedFrom && { "tallymq-derived": derivedFrom }),
+    ...(keys.length > 0 && { "tallymq-keys": keys }),
+    ...(priority > 0 && { "tallymq-priority": priority }),
+  });
   const base64 = message.body.toString("base64");
   const body = db.isPostgres ? sql`decode(${base64}::text, 'base64')` : sql`FROM_BASE64(${base64})`;
   // The server converts the time, because drivers assume that the session has the process's time zone.
