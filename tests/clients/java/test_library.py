@@ -89,7 +89,7 @@ def assert_junit_passes(boot, classes, cluster, server, more_classes=None, filte
 )
 def test_the_situations_and_the_starter(cluster, boot, database, tags, tmp_path):
     # The tests mostly wait for timers, so two JVMs run side by side. Each drops tables, and so has its own database.
-    classes = "Starter Listener Aspect Pools Mistakes Tenant Production Rename SecondTransaction Connections"
+    classes = "Starter Listener Aspect Pools Mistakes Tenant Production Rename SecondTransaction Connections Relay"
     other_classes = "Commit Situations Faults Saga Lifecycle ManagedDatabase OwnRows Sessions PlainJdbc"
     if boot == java.BOOT_4:
         # These do not depend on the database. Maven has run the first two under Boot 3.

@@ -64,6 +64,7 @@ final class JdbcTransactions {
                     throw error;
                 }
                 scope.commit();
+                transaction.noteCommitted();
             } finally {
                 INNERMOST.set(outer);
                 transaction.end();

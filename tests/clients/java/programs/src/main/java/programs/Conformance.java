@@ -301,6 +301,11 @@ public final class Conformance {
             tally.sendWithoutTransaction(Message.of(command.topic(), command.payload()).withKey(command.key()));
             return;
         }
+        if (command.fields() != null) {
+            Message plain = Message.of(command.topic(), command.payload()).withKey(command.key());
+            tally.publish(command.fields().addTo(plain));
+            return;
+        }
         // The unmarked call joins the thread's transaction.
         if (command.command().equals("publish") || command.command().equals("plain_publish")) {
             tally.publish(command.topic(), command.key(), new Body(command.label()));

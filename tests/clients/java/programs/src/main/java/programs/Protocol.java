@@ -9,6 +9,7 @@ import java.math.BigDecimal;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
+import tallymq.Message;
 
 /** The commands, payloads and events of clients/conformance.md. An absent field is null, 0 or false. */
 final class Protocol {
@@ -77,12 +78,26 @@ final class Protocol {
             long timeoutMs,
             String reason,
             boolean immediate,
+            Fields fields,
             Object result) {
         Object payload() {
             if (values != null) {
                 return values.parse();
             }
             return text != null ? text : new Body(label);
+        }
+    }
+
+    record Fields(String tag, Map<String, String> headers, List<String> searchKeys, int priority, long deliverAtMs) {
+        Message addTo(Message plain) {
+            Message message = plain.withTag(tag)
+                    .withSearchKeys(searchKeys.toArray(String[]::new))
+                    .withPriority(priority)
+                    .withDeliveryTime(Instant.ofEpochMilli(deliverAtMs));
+            for (var header : headers.entrySet()) {
+                message = message.withHeader(header.getKey(), header.getValue());
+            }
+            return message;
         }
     }
 

@@ -54,6 +54,16 @@ class SendingTest {
     }
 
     @Test
+    void aSuccessfulCommitIsDecidedWithoutAnotherWrite() throws Exception {
+        var statements = new Statements();
+        try (App app = new App(statements.pool(), false).start(App.Collector.class)) {
+            app.send(app.message("A"));
+            assertThat(app.next().body()).asString(UTF_8).isEqualTo("A");
+            assertThat(statements.with("tallymq_txn (txn_id, state, created_ms)")).hasSize(1);
+        }
+    }
+
+    @Test
     void aCaughtNullArgumentRulesOutTheCommit() {
         try (App app = new App().start();
                 TallyClient client = TallyClient.builder(app.name, app.db.getDataSource()).nodes(App.NODES).build()) {

@@ -59,6 +59,11 @@ public record Encoded(Message message, Map<String, String> headers, byte[] body)
         Require.between("the size of the key", size(message.key()), 0, 1024);
         Require.between("the size of the tag", size(message.tag()), 0, 255);
         Require.between("the size of the message", body.length + headerBytes + size(message.key()), 0, BYTES_MAX);
+        Require.between("the number of search keys", message.searchKeys().size(), 0, 16);
+        for (String searchKey : message.searchKeys()) {
+            Require.between("the size of a search key", size(searchKey), 1, 255);
+        }
+        Require.between("the priority", message.priority(), 0, 9);
         Instant time = message.deliveryTime();
         if (time != null) {
             Require.between(

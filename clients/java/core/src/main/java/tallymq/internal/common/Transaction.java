@@ -30,6 +30,7 @@ public final class Transaction {
     private boolean hasUnrecordedFailure;
 
     private boolean isCommitInDoubt;
+    private boolean hasCommitReturned;
 
     public interface Work<E extends Exception> {
         void run(Transaction transaction) throws E, SQLException;
@@ -150,9 +151,14 @@ public final class Transaction {
         finalCallbacks.add(callback);
     }
 
-    /** The owner calls this if the application's code runs between COMMIT and {@link #end}, where it may flush. */
+    /** The owner calls this after a successful COMMIT. The application's code may flush before {@link #end}. */
     public void noteCommitted() {
+        hasCommitReturned = true;
         runAll(finalCallbacks);
+    }
+
+    public boolean hasCommitReturned() {
+        return hasCommitReturned;
     }
 
     public void whenEnded(Runnable callback) {

@@ -31,7 +31,7 @@ record Resolver(Database database, Home home, String service, Problems problems)
 
     /** Calls {@code decide} with each half message whose outcome is final, and with whether it has committed. */
     void resolve(List<Half> halves, BiConsumer<Half, Boolean> decide) {
-        Set<String> marked = database.query(sql -> new Markers(sql).find(ids(halves)));
+        Set<String> marked = findMarked(halves);
         var unmarked = new ArrayList<Half>();
         for (Half half : halves) {
             if (marked.contains(half.id())) {
@@ -53,6 +53,18 @@ record Resolver(Database database, Home home, String service, Problems problems)
                 }
             }
         }
+    }
+
+    /**
+     * Reads the markers even after a successful COMMIT. The library does not see the application's statements, so it
+     * cannot know whether one of them has undone a marker.
+     */
+    private Set<String> findMarked(List<Half> halves) {
+        if (halves.stream().allMatch(Half::hasCommitReturned)) {
+            // Those COMMITs have waited for a synchronous replica already, so this transaction need not write.
+            return database.read(sql -> new Markers(sql).find(ids(halves)));
+        }
+        return database.query(sql -> new Markers(sql).findDurably(ids(halves)));
     }
 
     /** Returns false if one of the transactions is still open. */

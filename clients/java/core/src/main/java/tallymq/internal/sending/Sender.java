@@ -39,6 +39,7 @@ public final class Sender {
     private static final Duration LAST_CALLS = Duration.ofSeconds(5);
 
     private final boolean relay;
+    private final List<String> keyOrderedTopics;
     private final Database database;
     private final Upkeep upkeep;
     private final Home home;
@@ -56,6 +57,10 @@ public final class Sender {
 
     public Sender(Settings settings, Database database, Broker broker, Problems problems) {
         this.relay = settings.relay();
+        this.keyOrderedTopics = settings.startup().topics().stream()
+                .filter(Settings.Topic::orderedByKey)
+                .map(Settings.Topic::name)
+                .toList();
         this.database = database;
         upkeep = new Upkeep("upkeep", 2, problems);
         home = new Home(database, upkeep.executor(), settings.startup().failFast());
@@ -72,6 +77,10 @@ public final class Sender {
         upkeep.monitor("Reaching the primary database", Duration.ofSeconds(10), home::heartbeat);
         upkeep.repeat("Deleting markers", Duration.ofSeconds(1), cleaner::deleteConfirmed);
         upkeep.repeat("Sweeping old markers", Duration.ofMinutes(10), cleaner::sweep);
+        if (relay) {
+            var watch = new RelayWatch(settings, database, problems);
+            upkeep.repeat("Looking for unshipped messages", RelayWatch.INTERVAL, watch::look);
+        }
     }
 
     public void publish(Transaction transaction, List<Encoded> messages) throws SQLException {
@@ -81,18 +90,25 @@ public final class Sender {
         }
         Sql sql = database.in(transaction);
         transaction.verifyBy(_ -> sql.verifyNotAborted());
-        if (relay) {
-            for (Encoded encoded : messages) {
-                new RelayTable(sql).insert(encoded, transaction.nextDerivation(encoded.message()));
-            }
-            return;
-        }
         var converted = new ArrayList<Message>();
         for (Encoded encoded : messages) {
             converted.add(WireMessages.of(encoded, transaction.nextDerivation(encoded.message())));
         }
         for (List<Message> batch : WireMessages.batches(converted)) {
-            prepare(transaction, sql, batch);
+            if (relay) {
+                batch.forEach(this::requireKey);
+                new RelayTable(sql).insert(batch);
+            } else {
+                prepare(transaction, sql, batch);
+            }
+        }
+    }
+
+    /** The broker would refuse this too, but it sees a row of the relay's table only after the row has committed. */
+    private void requireKey(Message message) {
+        if (message.getKey().isEmpty() && keyOrderedTopics.contains(message.getTopic())) {
+            throw new TallyException(
+                    "The topic " + message.getTopic() + " is ordered by key, so a message without a key is not sent.");
         }
     }
 
@@ -124,7 +140,8 @@ public final class Sender {
         Half half = layouts.place(batch, placed -> preparer.prepare(placed, databaseId));
         open.add(half.id());
         transaction.whenFinal(() -> {
-            unconfirmed.send(half.id(), /* kib= */ 1, () -> ended.submit(half));
+            Half finished = transaction.hasCommitReturned() ? half.afterCommit() : half;
+            unconfirmed.send(half.id(), /* kib= */ 1, () -> ended.submit(finished));
             open.remove(half.id());
         });
         return half.id();

@@ -7,7 +7,7 @@ import java.util.List;
 import tallymq.internal.common.Encoded;
 import tallymq.v1.Message;
 
-/** Converts messages for the broker, and divides them among calls. */
+/** Converts messages for the broker or the relay, and divides them among calls or statements. */
 final class WireMessages {
     private static final int COUNT_MAX = 1000;
     /** Well below the broker's 4 MiB, because it adds headers to each message. A larger message goes alone. */
@@ -23,6 +23,7 @@ final class WireMessages {
                 .setKey(message.key())
                 .setTag(message.tag())
                 .addAllKeys(message.searchKeys())
+                .setPriority(message.priority())
                 .putAllHeaders(encoded.headers())
                 .setBody(ByteString.copyFrom(encoded.body()))
                 .setDeliveryTimeMs(time == null ? 0 : time.toEpochMilli())

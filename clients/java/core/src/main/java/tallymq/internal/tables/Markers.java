@@ -41,12 +41,17 @@ public record Markers(Sql sql) {
 
     /** Returns the ids that have a marker, without waiting for open transactions. */
     public Set<String> find(List<String> ids) throws SQLException {
-        List<String> found =
-                sql.column("SELECT txn_id FROM tallymq_txn WHERE state = 1 AND txn_id IN " + sql.ids(ids), ids);
+        return Set.copyOf(
+                sql.column("SELECT txn_id FROM tallymq_txn WHERE state = 1 AND txn_id IN " + sql.ids(ids), ids));
+    }
+
+    /** Like {@link #find}, but COMMIT then waits until a failover cannot lose these markers. */
+    public Set<String> findDurably(List<String> ids) throws SQLException {
+        Set<String> found = find(ids);
         if (!found.isEmpty()) {
             replicateReads();
         }
-        return Set.copyOf(found);
+        return found;
     }
 
     /** Fences the ids that have no marker, and returns for each id whether it has one. Waits for open transactions. */
