@@ -28,8 +28,8 @@ from tallymq import AsyncTally, Decline, Health, Message, Postpone, Reject, Retr
 from tallymq.sagas import command_of
 
 Command = dict[str, Any]
-Publish = Callable[[str, str, dict[str, str]], Awaitable[None]]
-"""Publishes a topic, a key and a body in the transaction."""
+Publish = Callable[..., Awaitable[None]]
+"""Publishes a topic, a key and a body in the transaction. A message with further fields has them as keywords."""
 Service = dict[str, Callable[[Command], Any]]
 """The functions of a running service, by command."""
 
@@ -152,6 +152,15 @@ async def obey(first_event: Command, pool: Any, db: Any, publish: Publish, ignor
             raise {"throw": last_error, "fatal": Fatal(), "reject": Reject("rejected")}[failure]
 
 
+def options_of(command: Command) -> dict[str, Any]:
+    if "fields" not in command:
+        return {}
+    fields = command["fields"]
+    same_names = {name: fields[name] for name in ("tag", "headers", "priority")}
+    deliver_at = datetime.fromtimestamp(fields["deliver_at_ms"] / 1000, UTC)
+    return same_names | {"keys": fields["search_keys"], "deliver_at": deliver_at}
+
+
 async def run_step(command: Command, pool: Any, db: Any, publish: Publish) -> None:
     match command["command"]:
         case "sql":
@@ -160,7 +169,7 @@ async def run_step(command: Command, pool: Any, db: Any, publish: Publish) -> No
         case "pool_sql":
             await run_in_pool(pool, command["sql"])
         case "publish":
-            await publish(command["topic"], command["key"], {"label": command["label"]})
+            await publish(command["topic"], command["key"], {"label": command["label"]}, **options_of(command))
         case "plain_publish":
             await running_service["send"](command)
 
@@ -244,8 +253,8 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
     async def begin(command: Command) -> None:
         async with borrow(pool) as db, tally.transaction(db) as tx:
 
-            async def publish(topic: str, key: str, body: dict[str, str]) -> None:
-                tx.publish(topic, body, key=key)
+            async def publish(topic: str, key: str, body: dict[str, str], **options: Any) -> None:
+                tx.publish(topic, body, key=key, **options)
 
             await obey({"event": "ready", "id": command["id"]}, pool, db, publish)
 
@@ -254,7 +263,11 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
         event |= describe_delivery(message)
         event |= read_payload(message, settings.get("payload"))
         hangs = bool(settings.get("handler_timeout_ms"))
-        return await obey(event, pool, db, lambda topic, key, body: tally.publish(db, topic, body, key=key), hangs)
+
+        async def publish(topic: str, key: str, body: dict[str, str], **options: Any) -> None:
+            await tally.publish(db, topic, body, key=key, **options)
+
+        return await obey(event, pool, db, publish, hangs)
 
     async def send(command: Command) -> None:
         is_immediate = command.get("immediate", False)
@@ -346,4 +359,4 @@ async def serve(open_service: Callable[[Command, Any], AbstractAsyncContextManag
 if __name__ == "__main__":
     logging.basicConfig()
     logging.getLogger("tallymq").addHandler(LogEvents(logging.WARNING))
-    asyncio.run(serve(sdk_service, lacks=["pool"]))
+    asyncio.run(serve(sdk_service, lacks=["pool", "relay"]))

@@ -12,6 +12,7 @@ CHECK_AFTER_MS = 2_000
 """For scenarios that need checks. On a busy machine a check may then abort any transaction, which they tolerate."""
 STEPS_MAX = 32
 POLL_S = 0.15
+UNSHIPPED = "SELECT id FROM tallymq_messages UNION ALL SELECT row_id FROM tallymq_outbox"
 
 
 @dataclass
@@ -23,6 +24,8 @@ class Rig:
     database_link: Link
     is_serving: bool = False
     bypasses_database_link: bool = False
+    is_relayed: bool = False
+    """Whether the service starts in relay mode."""
 
     def start(self, database: Database | None = None, *, has_database: bool = True, **settings: object) -> None:
         """Start the service. By default no check comes and no lease ends, so neither can cover for the client."""
@@ -50,6 +53,8 @@ class Rig:
         }
         if not has_database:
             defaults["database"] = None
+        if self.is_relayed:
+            defaults["mode"] = "relay"
         self.program.launch()
         self.program.forget(event="log")
         self.program.send("start", **defaults | settings)
@@ -150,7 +155,9 @@ class Rig:
         raise AssertionError("three ordinary transactions have failed")
 
     def published(self) -> list[str]:
-        """Wait until nothing is in doubt, and return the labels of the client's visible messages."""
+        """Wait until nothing is in doubt or unshipped, and return the labels of the client's visible messages."""
+        if self.is_relayed:
+            self.wait_for("the relay to ship all rows", lambda: not self.database.run(UNSHIPPED))
         self.wait_for("a decision of each transaction", lambda: not self.broker.transactions("in_doubt"))
         return [label_of(message) for message in self.broker.stored(self.broker.outgoing)]
 

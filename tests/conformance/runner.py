@@ -11,7 +11,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Literal
 
-from tests.conformance import independent, receiving, sending
+from tests.conformance import independent, receiving, relay_mode, sending
 from tests.conformance.broker import Broker, ProxiedNode, proxied_node
 from tests.conformance.database import DIALECTS, Database
 from tests.conformance.faults import Link
@@ -59,6 +59,7 @@ LEVELS = {
     "core": SCENARIOS,
     "production": PRODUCTION_SCENARIOS,
     "independent": INDEPENDENT_SCENARIOS,
+    "relay": relay_mode.SCENARIOS,
     "network": NETWORK_SCENARIOS,
 }
 SNAPSHOT_SCENARIOS = [each for each in SCENARIOS if each.rule in {"snapshots", "stale-deliveries"}]
@@ -77,7 +78,8 @@ class Verdict:
     def __str__(self) -> str:
         lines = [f"{self.result:7} {self.scenario.name}", self.reason]
         if self.result == "FAILED":
-            page = PRODUCTION_RULES if self.scenario in PRODUCTION_SCENARIOS + NETWORK_SCENARIOS else RULES
+            rules = {each.rule for each in PRODUCTION_SCENARIOS + NETWORK_SCENARIOS} | {relay_mode.RULE}
+            page = PRODUCTION_RULES if self.scenario.rule in rules else RULES
             lines += [f"rule: {page}#{self.scenario.rule}", f"log: {self.log}"]
         return "\n        ".join(filter(None, lines))
 

@@ -1,6 +1,7 @@
 """The scenarios for payloads that cross languages."""
 
 import json
+import time
 from datetime import datetime
 from decimal import Decimal
 
@@ -81,3 +82,31 @@ def a_body_that_does_not_fit_is_retried_and_never_quoted(rig: Rig) -> None:
     expect("the attempts of the dead letters", [letter.attempts for letter in letters], [2, 2])
     texts = [letter.reason for letter in letters] + logged_texts(rig)
     expect("the reasons and logs that quote a body", [text for text in texts if "secret" in text], [])
+
+
+@scenario("serialization-json-between-languages")
+def each_field_of_a_message_arrives(rig: Rig) -> None:
+    topic = rig.broker.outgoing
+    rig.start(topic="")
+    fields = {
+        "tag": "paid",
+        "headers": {"note": '"李雷"'},
+        "search_keys": ["order 17", '"韩梅梅"'],
+        "priority": 7,
+        "deliver_at_ms": int(time.time() * 1_000) + 3_000,
+    }
+    sender = rig.program.begin("full")
+    expect("the error of a publish", sender.run("publish", topic=topic, key="k", label="full", fields=fields), None)
+    sender.send("return")
+    expect_committed(sender)
+    rig.wait_for("the message", rig.published)
+    (message,) = rig.broker.stored(topic)
+    expect("the key", message.key, "k")
+    expect("the tag", message.tag, "paid")
+    expect("the headers", dict(message.headers), {"content-type": "application/json", **fields["headers"]})
+    expect("the priority", message.priority, 7)
+    assert message.visible_time_ms >= fields["deliver_at_ms"], "the message has come before its time"
+    for key in fields["search_keys"]:
+        expect(
+            f"the messages with the search key {key}", len(rig.broker.admin.trace_message(key, topic=topic).messages), 1
+        )

@@ -61,8 +61,10 @@ def wait_problem(rig: Rig, cause: str) -> None:
 
 
 @contextmanager
-def relay(rig: Rig) -> Iterator[None]:
-    words = ["--server", rig.broker_link.proxy.address, "relay", rig.database.url, "--group", rig.broker.group]
+def relay(rig: Rig, arguments: Sequence[str] = ()) -> Iterator[None]:
+    """Run the service's relay, or else `tallymq` with these arguments."""
+    usual = ["--server", rig.broker_link.proxy.address, "relay", rig.database.url, "--group", rig.broker.group]
+    words = arguments or usual
     with (
         rig.program.log.open("ab") as log,
         subprocess.Popen([sys.executable, "-P", "-m", "tallymq.cli", *words], stdout=log, stderr=log) as process,
