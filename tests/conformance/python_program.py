@@ -29,7 +29,7 @@ from tallymq.sagas import command_of
 
 Command = dict[str, Any]
 Publish = Callable[..., Awaitable[None]]
-"""Publishes a topic, a key and a body in the transaction. A message with further fields has them as keywords."""
+"""Publishes a topic, a key and a body in the transaction. A sender's may get further fields as keywords."""
 Service = dict[str, Callable[[Command], Any]]
 """The functions of a running service, by command."""
 
@@ -263,11 +263,7 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
         event |= describe_delivery(message)
         event |= read_payload(message, settings.get("payload"))
         hangs = bool(settings.get("handler_timeout_ms"))
-
-        async def publish(topic: str, key: str, body: dict[str, str], **options: Any) -> None:
-            await tally.publish(db, topic, body, key=key, **options)
-
-        return await obey(event, pool, db, publish, hangs)
+        return await obey(event, pool, db, lambda topic, key, body: tally.publish(db, topic, body, key=key), hangs)
 
     async def send(command: Command) -> None:
         is_immediate = command.get("immediate", False)
