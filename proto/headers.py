@@ -24,6 +24,9 @@ that bind them to this record, so that a copied header does not count.
 REPAIR_HEADER = "tallymq-repair"
 """Beside DERIVED_HEADER, if the handler ran for a repair: the earliest time of a first copy, in Unix milliseconds."""
 RESERVED_HEADERS = frozenset((PG_XACT_HEADER, RELAYED_HEADER, DERIVED_HEADER, REPAIR_HEADER))
+KEYS_HEADER = "tallymq-keys"
+PRIORITY_HEADER = "tallymq-priority"
+"""In the headers of a relay's source row, these carry the two fields that have no column. No record has them."""
 INBOX_TASK_HEADER = "tallymq_inbox"
 """Among Celery's own headers, which are in the body: the name of a task that was sent as an `InboxTask`."""
 INBOX_PRUNED = "inbox pruned"

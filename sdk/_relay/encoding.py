@@ -18,7 +18,7 @@ from tallymq._relay.table import MESSAGES
 from tallymq.exceptions import TallyError
 from tallymq.proto import timestamps
 from tallymq.proto.derived_ids import REPEATED, derivation_of
-from tallymq.proto.headers import DERIVED_HEADER, RESERVED_HEADERS, derived_id
+from tallymq.proto.headers import DERIVED_HEADER, KEYS_HEADER, PRIORITY_HEADER, RESERVED_HEADERS, derived_id
 from tallymq.proto.messaging_pb2 import Record
 from tallymq.proto.refusals import Error
 from tallymq.types import CONTENT_TYPE, JSON_TYPE, TEXT_TYPE
@@ -32,9 +32,6 @@ _BASIC_DATE = re.compile(r"((?:19|20)\d{6})(\d{4}|\d{6})?")
 """Matches a date such as 20310506, with an optional time. Read as a Unix time, such a number of 8, 12 or 14 digits
 would be before 1977 or after 2500.
 """
-KEYS_HEADER = "tallymq-keys"
-PRIORITY_HEADER = "tallymq-priority"
-"""In a row's headers, these carry the two fields of a message that have no column. Consumers see neither header."""
 _check_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 

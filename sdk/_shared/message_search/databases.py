@@ -9,6 +9,7 @@ it deletes.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Generator
 from contextlib import suppress
@@ -24,7 +25,7 @@ from tallymq._shared.message_search.advice import Step, step
 from tallymq._shared.message_search.search import Search
 from tallymq.databases import schema
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto.headers import INBOX_PRUNED, inbox_id, outbox_id
+from tallymq.proto.headers import INBOX_PRUNED, KEYS_HEADER, inbox_id, outbox_id
 from tallymq.proto.messaging_pb2 import Record
 from tallymq.proto.sagas import belongs_to_saga, key_prefix
 
@@ -144,11 +145,29 @@ class Tables:
         sql = f"SELECT {columns}, message_key, {binary} FROM {table} WHERE {where} ORDER BY id LIMIT ?"
         found = yield Statement(sql, [*values, self._query.limit + 1])
         # MySQL's comparison may ignore case and trailing spaces.
-        return [
+        with_routing_key = [
             row
             for *row, stored, raw in found.rows
             if raw is not None or text(stored) == key or text(stored).startswith(prefix)
         ]
+        return with_routing_key + (yield from self._with_search_key(table, columns))
+
+    def _with_search_key(self, table: str, columns: str) -> Generator[Statement, Rows, list[list[object]]]:
+        key = self._query.key
+        # JSON writers differ in what they escape, so the database gets only the key's longest plain part.
+        plain_part = max(re.split(r"[^\w .:-]", key, flags=re.ASCII), key=len)
+        where = "id > ? AND headers LIKE ?"
+        values: list[object] = [f"%{KEYS_HEADER}%{plain_part}%"]
+        if self._query.topic:
+            where += " AND topic = ?"
+            values.append(self._query.topic)
+        sql = f"SELECT {columns}, headers FROM {table} WHERE {where} ORDER BY id LIMIT {schema.IDS_MAX}"
+        found: list[list[object]] = []
+        after = -1
+        while len(found) <= self._query.limit and (page := (yield Statement(sql, [after, *values])).rows):
+            found += [row for *row, headers in page if key in _search_keys(text(headers))]
+            after = number(page[-1][0])
+        return found
 
     def _outbox(self, dialect: str) -> Plain:
         key, after = self._query.key.encode(), -1
@@ -200,6 +219,15 @@ def _for_marker(message: pb.TracedMessage) -> Step:
         return step("The sender has committed it, although the broker rolled it back.", "transaction show", identity)
     reason = "The sender has committed it. If no producer will return, commit it by hand."
     return step(reason, "transaction commit", identity, "--reason", "its marker exists")
+
+
+def _search_keys(headers: str) -> list[object]:
+    """Return the search keys in a source row's headers, which may be anything."""
+    with suppress(ValueError, RecursionError):
+        match json.loads(headers):
+            case dict(parsed) if isinstance(parsed.get(KEYS_HEADER), list):
+                return list(parsed[KEYS_HEADER])
+    return []
 
 
 def _matches(topic: str, stored: object, key: str) -> bool:

@@ -1,6 +1,7 @@
 """A trace tells a message's state and each group's, and claims nothing that the stored data cannot prove."""
 
 import asyncio
+import json
 import shlex
 from datetime import datetime, timedelta
 
@@ -286,6 +287,8 @@ def test_the_databases_add_their_rows(receiver, shop, server, request):
         yield Statement(
             "INSERT INTO tallymq_messages (topic, message_key) VALUES ('t', ?), ('t', ?)", [key, key.title()]
         )
+        for headers in ({"tallymq-keys": ["a", key]}, {"tallymq-keys": [f"{key}7"], "note": key}):
+            yield Statement("INSERT INTO tallymq_messages (topic, headers) VALUES ('t', ?)", [json.dumps(headers)])
         columns = "source_table, refusal, reason, rejected_ms, message_key"
         yield Statement(f"INSERT INTO tallymq_rejected ({columns}) VALUES ('events', 'BAD', 'why', 1, ?)", [key])
         yield Statement("INSERT INTO tallymq_intake VALUES ('events', 'shop', 1)")
@@ -302,6 +305,7 @@ def test_the_databases_add_their_rows(receiver, shop, server, request):
     assert found.unchecked == ("table events: Only its relay knows which column holds the key.",)
     assert [(each.table, each.id, each.state, each.error) for each in found.rows] == [
         ("tallymq_messages", "1", "waiting", None),
+        ("tallymq_messages", "3", "waiting", None),
         ("tallymq_rejected", "1", "rejected", "BAD: why"),
         ("tallymq_outbox", "1", "waiting", None),
         ("tallymq_outbox", "2", "rejected", "UNKNOWN_TOPIC"),
