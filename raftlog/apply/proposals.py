@@ -5,6 +5,7 @@ It replaces pysyncobj's command queue.
 - Queued and in-flight proposals together stay within `queue_bytes_max`. Further proposals are rejected.
 - An entry takes proposals in arrival order, up to `entry_bytes_max`, `COMMANDS_MAX` and the apply cost limit. A command
   is never split, so a command that exceeds a limit gets its own entry.
+- A joined proposal has several commands, which share one entry and one waiter. Each counts against `COMMANDS_MAX`.
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ from tallymq.txn.model.draft import encode
 from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
 
 Body = bytes | memoryview
+Part = tuple[Command, Sequence[Body]]
+"""One command of an entry, with a body for each of its batches."""
 
 COMMANDS_MAX = 512
 """Maximum commands per entry. An entry is applied without yielding, and must not hold up heartbeats."""
@@ -50,7 +53,8 @@ _PART_BYTES = 64
 class Proposal[W](msgspec.Struct, frozen=True):
     """A command with its batch bodies, its waiter, its approximate size in bytes and its apply cost.
 
-    The cost is in the units of `txn.queries.apply_cost`.
+    The cost is in the units of `txn.queries.apply_cost`. A joined proposal has `parts`, which the entry gets in place
+    of `command`.
     """
 
     command: Command
@@ -58,6 +62,7 @@ class Proposal[W](msgspec.Struct, frozen=True):
     waiter: W
     size: int
     cost: int
+    parts: Sequence[Part] = ()
 
 
 class Proposals[W]:
@@ -70,16 +75,29 @@ class Proposals[W]:
         self.held_bytes = 0
         """The size of all queued and in-flight proposals."""
         self.waiting_bytes = 0
+        self._waiting_commands = 0
 
     def __len__(self) -> int:
-        """Return the number of queued proposals."""
-        return len(self._waiting)
+        """Return the number of queued commands."""
+        return self._waiting_commands
+
+    def fits_one_entry(self, commands: int, size: int, cost: int) -> bool:
+        """Return whether so many commands, with this size and apply cost in all, may share an entry."""
+        return commands <= COMMANDS_MAX and size <= self._entry_bytes_max and cost <= APPLY_COST_MAX
 
     def has_capacity(self, size: int) -> bool:
         """Return whether a command of `size` bytes would be accepted. An idle queue accepts a command of any size."""
         return not self.held_bytes or self.held_bytes + size <= self._queue_bytes_max
 
-    def add(self, command: Command, bodies: Sequence[Body], waiter: W, size: int = 0, cost: int = 0) -> bool:
+    def add(
+        self,
+        command: Command,
+        bodies: Sequence[Body],
+        waiter: W,
+        size: int = 0,
+        cost: int = 0,
+        parts: Sequence[Part] = (),
+    ) -> bool:
         """Queue a command. Return False, without queuing it, if the queue is full.
 
         `size` defaults to `proposal_bytes`, and the apply cost to the number of records that the command names.
@@ -89,19 +107,24 @@ class Proposals[W]:
             return False
         self.held_bytes += size
         self.waiting_bytes += size
-        self._waiting.append(Proposal(command, bodies, waiter, size, cost or records_of(command)))
+        self._waiting_commands += len(parts) or 1
+        self._waiting.append(Proposal(command, bodies, waiter, size, cost or records_of(command), parts))
         return True
 
     def take(self) -> list[Proposal[W]]:
         """Dequeue the proposals for one entry. They count against the limit until `release`."""
         taken: list[Proposal[W]] = []
-        entry_bytes = cost = 0
-        while self._waiting and len(taken) < COMMANDS_MAX:
-            entry_bytes += self._waiting[0].size
-            cost += self._waiting[0].cost
-            if taken and (entry_bytes > self._entry_bytes_max or cost > APPLY_COST_MAX):
+        commands = entry_bytes = cost = 0
+        while self._waiting:
+            first = self._waiting[0]
+            own_commands = len(first.parts) or 1
+            commands += own_commands
+            entry_bytes += first.size
+            cost += first.cost
+            if taken and not self.fits_one_entry(commands, entry_bytes, cost):
                 break
             taken.append(self._waiting.popleft())
+            self._waiting_commands -= own_commands
         self.waiting_bytes -= sum([proposal.size for proposal in taken])
         return taken
 
@@ -114,6 +137,7 @@ class Proposals[W]:
         withdrawn = list(self._waiting)
         self._waiting.clear()
         self.waiting_bytes = 0
+        self._waiting_commands = 0
         self.release(withdrawn)
         return withdrawn
 

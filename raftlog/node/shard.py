@@ -10,7 +10,7 @@ from typing import Protocol, cast
 
 import google_crc32c
 
-from tallymq.raftlog.apply.proposals import Body, Proposal, Proposals, proposal_bytes
+from tallymq.raftlog.apply.proposals import Body, Part, Proposal, Proposals, command_bytes, proposal_bytes
 from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.apply.shard_clock import ShardClock
 from tallymq.raftlog.apply.timestamps import Timestamps
@@ -297,6 +297,24 @@ class ShardHandle:
         self._owner.proposed(self.number)
         return caller
 
+    def propose_joined(self, whole: Command, parts: Sequence[Part]) -> asyncio.Future[Sequence[Result]]:
+        """Propose small commands of one kind for one entry. The future has a result for each, or fails for all.
+
+        `whole` has the batches or decisions of all `parts`, so that it is measured in their place. It is not stored.
+        Raises the errors of `propose`, and also Overloaded if the parts do not fit one entry.
+        """
+        self._require_accepted(whole)
+        size = command_bytes(whole) + len(parts) * command_bytes(parts[0][0])
+        size += sum([batch.length for batch in getattr(whole, "batches", ())])
+        self._require_capacity(size)
+        cost = estimate_cost(self.view, whole, self.applied_index)
+        if not self._proposals.fits_one_entry(len(parts), size, cost):
+            raise Overloaded(f"{len(parts)} joined commands do not fit one entry")
+        caller = Answer()
+        self._proposals.add(whole, (), caller, size, cost, parts)
+        self._owner.proposed(self.number)
+        return cast("asyncio.Future[Sequence[Result]]", caller)
+
     def piggyback(self, command: Command) -> Caller:
         """Like `propose`, but wait up to `PIGGYBACK_S_MAX` to share the next proposal's entry. Order is kept."""
         caller = self._enqueue(command, ())
@@ -305,16 +323,22 @@ class ShardHandle:
         return caller
 
     def _enqueue(self, command: Command, bodies: Sequence[Body]) -> Caller:
-        rejection = self._rejection()
-        if rejection is not None and not (isinstance(rejection, DiskFull) and is_admitted(command, rejection.taken)):
-            raise rejection
+        self._require_accepted(command)
         size = _checked_bytes(command, bodies)
         # Check this first: estimating the apply cost reads the state, which is wasted on a rejected proposal.
-        if not self._proposals.has_capacity(size):
-            raise Overloaded(f"{self._proposals.held_bytes} bytes are waiting to be stored in shard {self.number}")
+        self._require_capacity(size)
         caller = Answer()
         self._proposals.add(command, bodies, caller, size, estimate_cost(self.view, command, self.applied_index))
         return caller
+
+    def _require_accepted(self, command: Command) -> None:
+        rejection = self._rejection()
+        if rejection is not None and not (isinstance(rejection, DiskFull) and is_admitted(command, rejection.taken)):
+            raise rejection
+
+    def _require_capacity(self, size: int) -> None:
+        if not self._proposals.has_capacity(size):
+            raise Overloaded(f"{self._proposals.held_bytes} bytes are waiting to be stored in shard {self.number}")
 
     def read_barrier(self) -> asyncio.Future[None]:
         """Return a future that completes once `view` reflects every write acknowledged before this call (ReadIndex).
@@ -397,7 +421,7 @@ class ShardHandle:
 
     @property
     def callers(self) -> tuple[int, int]:
-        """The number of queued proposals and their size in bytes."""
+        """The number of queued commands and their size in bytes."""
         return len(self._proposals), self._proposals.waiting_bytes
 
     def gather(self) -> bool:
@@ -477,7 +501,7 @@ class ShardHandle:
         self._consensus.propose((payload,), answer, may_wait=may_wait)
 
     def _encode(self, proposals: list[Proposal[Caller]]) -> bytes:
-        joined = [(proposal.command, proposal.bodies) for proposal in proposals]
+        joined = [part for each in proposals for part in each.parts or ((each.command, each.bodies),)]
         if self.clock.unrecorded is not None:
             joined.insert(0, (self.clock.unrecorded, ()))
         # Join once here; the log and the followers' messages then share these bytes.
@@ -498,9 +522,12 @@ class ShardHandle:
                 results = results[1:]
                 if self.clock.unrecorded is step:
                     self.clock.unrecorded = None
-            for proposal, result in zip(taken, results, strict=True):
+            start = 0
+            for proposal in taken:
+                end = start + (len(proposal.parts) or 1)
                 if not proposal.waiter.done():
-                    proposal.waiter.set_result(result)
+                    proposal.waiter.set_result(cast("Result", results[start:end]) if proposal.parts else results[start])
+                start = end
             return
         for proposal in taken:
             _fail(proposal.waiter, self._failure(outcome.kind))

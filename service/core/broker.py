@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
 
@@ -22,13 +22,13 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations import permissions
-from tallymq.service.core.produce.frames import Frames
-from tallymq.service.core.produce.pending import Pending
+from tallymq.service.core.produce.frames import Decisions, Frames
+from tallymq.service.core.produce.joiner import Joiner
+from tallymq.service.core.produce.pending import Submitted
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.sessions import Session
 from tallymq.service.observability.metrics import Metrics
-from tallymq.txn.model.commands import Decision
 from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
 
 
@@ -85,33 +85,32 @@ class Broker:
         self.release = call.bind(Leases.release)
         self.postpone = call.bind(Leases.postpone)
         self._authorizer = authorizer
-        self._frames = frames
-        self._metadata_wait = self._handlers.metadata_wait
+        self._joiner = Joiner(authorizer, frames, self._handlers.metadata_wait)
         self._checks = checks
         self._consumers = consumers
 
     # Produce without a task per frame, for pipelined streams
 
-    def submit_publish(self, principal: Principal, frame: Frame) -> Pending[Accepted[StoredBatch]] | None:
-        """Propose messages now. Returns None if the frame must wait or has a request id: call `publish` then."""
-        topics = permissions.produce(self._authorizer, principal, frame)
-        if self._metadata_wait.unknown(topics) or frame.request is not None:
-            return None
-        return self._frames.publish(principal.name, frame)
+    def submit_publish(
+        self, principal: Principal, frame: Frame, stream: object = None
+    ) -> Submitted[Accepted[StoredBatch]] | None:
+        """Propose messages. Returns None if the frame must wait or has a request id: call `publish` then.
 
-    def submit_prepare(self, principal: Principal, frame: HalfFrame) -> Pending[Accepted[HalfBatchStored]] | None:
-        """Propose half messages now. Returns None if the frame must wait or has a request id: call `prepare` then."""
-        topics = permissions.produce(self._authorizer, principal, frame)
-        if self._metadata_wait.unknown(topics) or frame.request is not None:
-            return None
-        return self._frames.prepare(principal.name, frame)
+        With a `stream`, the frame may be joined with those of other streams. The frames of a stream keep their order.
+        """
+        return self._joiner.submit_frame(principal, frame, stream)
+
+    def submit_prepare(
+        self, principal: Principal, frame: HalfFrame, stream: object = None
+    ) -> Submitted[Accepted[HalfBatchStored]] | None:
+        """Like `submit_publish`, for half messages. If it returns None, call `prepare`."""
+        return self._joiner.submit_frame(principal, frame, stream)
 
     def submit_decisions(
-        self, principal: Principal, group: str, decisions: Sequence[tuple[int, Decision]]
-    ) -> Pending[tuple[DecisionOutcome, ...]]:
-        """Propose the decisions of `decide_batches` now."""
-        permissions.decide(self._authorizer, principal, group)
-        return self._frames.decide(self._authorizer.owner_of_decisions(principal, group), group, decisions)
+        self, principal: Principal, group: str, decisions: Decisions, stream: object = None
+    ) -> Submitted[tuple[DecisionOutcome, ...]]:
+        """Like `submit_publish`, for the decisions of `decide_batches`."""
+        return self._joiner.submit_decisions(principal, group, decisions, stream)
 
     # Transaction checks
 

@@ -9,6 +9,7 @@ from weakref import WeakValueDictionary
 
 from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.raftlog import errors as raftlog_errors
+from tallymq.raftlog.apply.proposals import Part
 from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.proposal_future import outcome_of
 from tallymq.raftlog.settings import METADATA_SHARD
@@ -299,12 +300,23 @@ class Cluster:
 
         With `may_linger`, a command without bodies waits briefly to share the next proposal's entry.
         """
+        if may_linger:
+            return self._propose(shard, command, shard.piggyback)
+        return self._propose(shard, command, shard.propose, bodies)
+
+    def propose_joined(self, shard: Shard, whole: Command, parts: Sequence[Part]) -> asyncio.Future[Sequence[Result]]:
+        """Like `propose`, for commands that share one entry. `whole` has the batches or decisions of them all."""
+        return self._propose(shard, whole, shard.propose_joined, parts)
+
+    def _propose[*Given, Proposed](
+        self, shard: Shard, command: Command, propose: Callable[[Command, *Given], Proposed], *arguments: *Given
+    ) -> Proposed:
         if not shard.is_leader:
             raise self.not_leader(shard)
         sizes = () if self.charges is None else self.charges.admit(shard, command)
         try:
             self.versions.raise_to_minimum(shard)
-            future = shard.piggyback(command) if may_linger else shard.propose(command, bodies)
+            future = propose(command, *arguments)
         except raftlog_errors.NotLeader:
             raise self.not_leader(shard) from None
         except raftlog_errors.RaftLogError as error:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from tallymq.raftlog.apply.proposals import Part
 from tallymq.raftlog.errors import BodyRemoved
 from tallymq.raftlog.maintenance.disk_speed import DiskStatus
 from tallymq.raftlog.membership import Change, ChangeRejection, Configuration, Membership
@@ -119,6 +120,9 @@ class Shard(Protocol):
 
     def propose(self, command: Command, bodies: Sequence[bytes] = ()) -> asyncio.Future[Result]:
         """Replicate and apply `command`. Raises synchronously if it certainly was not proposed."""
+
+    def propose_joined(self, whole: Command, parts: Sequence[Part]) -> asyncio.Future[Sequence[Result]]:
+        """Like `propose`, for commands that share one entry. `whole` has the batches or decisions of them all."""
 
     def piggyback(self, command: Command) -> asyncio.Future[Result]:
         """Like `propose`, but wait briefly to share the next proposal's entry."""

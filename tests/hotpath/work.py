@@ -36,7 +36,10 @@ Around = Callable[[], AbstractContextManager[None]]
 
 @dataclass(frozen=True)
 class Work:
-    """A workload. `kind` is transactions or publish. `frames` frames are measured, after as many for warm-up."""
+    """A workload. `kind` is transactions or publish. `frames` frames are measured, after as many for warm-up.
+
+    The callers share a stream to each leader, unless they are separate `clients`.
+    """
 
     name: str
     kind: str
@@ -44,6 +47,7 @@ class Work:
     body_bytes: int
     in_flight: int
     frames: int
+    clients: int = 1
 
 
 SETTINGS = load(None, {}, {})
@@ -53,6 +57,8 @@ WORKS = (
     Work("transactions, 1 KiB, one in flight", "transactions", 1, 1024, 1, 48),
     Work("transactions, 1 KiB, 256 in flight, a frame each", "transactions", 1, 1024, 256, 2048),
     Work("publish, frames of 256 x 1 KiB, 8 in flight", "publish", 256, 1024, 8, 48),
+    Work("publish, 1 KiB, 128 clients", "publish", 1, 1024, 128, 512, clients=128),
+    Work("transactions, 1 KiB, 128 clients", "transactions", 1, 1024, 128, 512, clients=128),
 )
 
 
@@ -125,13 +131,14 @@ def run(work: Work, *, count: bool, around: Around = nullcontext) -> Cost:
 async def _run(work: Work, folder: Path, count: bool, around: Around) -> Cost:
     with running(folder) as nodes:
         streams = await prepared(nodes, work)
-        await _frames(work, streams, 0)
+        clients = [streams, *[_connect(work, [stream.node for stream in streams]) for _ in range(work.clients - 1)]]
+        await _frames(work, clients, 0)
         by_node: Calls = defaultdict(Counter)
         with around(), counted(by_node) if count else nullcontext():
             began = time.process_time()
-            await _frames(work, streams, work.frames)
+            await _frames(work, clients, work.frames)
             spent = time.process_time() - began
-        for stream in set(streams):
+        for stream in {stream for streams in clients for stream in streams}:
             await stream.end()
     calls = sum(by_node.values(), Counter[str]())
     return Cost(calls.total() / work.frames, spent / work.frames * 1e6, calls)
@@ -152,25 +159,31 @@ async def create_topic(nodes: list[HotNode], request: admin_pb2.CreateTopicReque
 async def prepared(nodes: list[HotNode], work: Work) -> list[Stream]:
     """Create the topic and return a stream to each queue's leader."""
     topic = await create_topic(nodes, admin_pb2.CreateTopicRequest(name=TOPIC, queue_count=QUEUES, spread=True))
-    bodies = [bytes([number % 251]) * work.body_bytes for number in range(work.records)]
     leaders = [next(node for node in nodes if node.host.shards[shard].is_leader) for shard in topic.queue_shards]
+    return _connect(work, leaders)
+
+
+def _connect(work: Work, leaders: list[HotNode]) -> list[Stream]:
+    """Return a new client's stream for each queue."""
+    bodies = [bytes([number % 251]) * work.body_bytes for number in range(work.records)]
     streams: dict[HotNode, Stream] = {}
     for queue, leader in enumerate(leaders):
-        stream = streams.setdefault(leader, Stream(leader, {}))
-        stream.makers[queue] = FrameMaker(TOPIC, queue, QUEUES, bodies, "hot-producers", wall_ms)
+        if leader not in streams:
+            streams[leader] = Stream(leader, {})
+        streams[leader].makers[queue] = FrameMaker(TOPIC, queue, QUEUES, bodies, "hot-producers", wall_ms)
     return [streams[leader] for leader in leaders]
 
 
-async def _frames(work: Work, streams: list[Stream], first: int) -> None:
+async def _frames(work: Work, clients: list[list[Stream]], first: int) -> None:
     """Send all frames through `in_flight` callers, each with one frame at a time."""
     numbers = iter(range(first, first + work.frames))
 
-    async def caller() -> None:
+    async def caller(streams: list[Stream]) -> None:
         for number in numbers:
             queue = number % QUEUES
             await streams[queue].frame(number + 1, queue, work.kind)
 
-    await asyncio.gather(*(caller() for _ in range(work.in_flight)))
+    await asyncio.gather(*(caller(clients[number % len(clients)]) for number in range(work.in_flight)))
 
 
 @contextmanager

@@ -72,6 +72,10 @@ SCENARIOS = {
         ),
         [],
     ),
+    "joined frames": (
+        Plan(features=("joined frames", "growth", "tenants"), faults=("kill after entry",), topics=(KEYED, PLAIN)),
+        [coverage.JOINED_MESSAGES, coverage.JOINED_DECISIONS],
+    ),
     "administration": (Plan(features=("users", "webhooks", "mirrors", "nodes"), topics=(PLAIN,)), []),
 }
 """Together they have every feature and every meeting."""

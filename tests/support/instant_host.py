@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 import google_crc32c
 
 from tallymq.raftlog import errors
+from tallymq.raftlog.apply.proposals import Part
 from tallymq.raftlog.maintenance.disk_speed import DiskStatus
 from tallymq.raftlog.membership import Change, ChangeRejection, Membership, Place, changed, initial_configuration
 from tallymq.raftlog.node.proposal_future import Answer
@@ -140,6 +141,23 @@ class InstantShard:
         result = self._apply(command, bodies)
         failure = self.fail_next.pop(0) if self.fail_next else None
         asyncio.get_running_loop().call_soon(self._settle, future, result, failure)
+        return future
+
+    def propose_joined(self, whole: Command, parts: Sequence[Part]) -> asyncio.Future[Sequence[Result]]:
+        """Give each command an entry. A failure after the first command leaves the outcome of all unknown."""
+        proposed = [self.propose(*parts[0])]
+        future = Answer()
+
+        def settle(all_done: asyncio.Future[list[Result]]) -> None:
+            failure = all_done.exception()
+            self._settle(future, None if failure else all_done.result(), failure)
+
+        try:
+            proposed += [self.propose(*part) for part in parts[1:]]
+        except errors.RaftLogError as error:
+            future.set_exception(errors.OutcomeUnknown(str(error)))
+        else:
+            asyncio.gather(*proposed).add_done_callback(settle)
         return future
 
     def read_barrier(self) -> asyncio.Future[None]:

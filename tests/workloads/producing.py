@@ -8,6 +8,7 @@ import argparse
 import asyncio
 import random
 from collections.abc import Coroutine
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,6 +26,8 @@ BURSTS_PER_S = 10
 IN_FLIGHT_MAX = 400
 TIMEOUT_S = 8.0
 REPEATS_MAX = 3
+CLIENTS = 3
+"""Each has its own streams, like the workers of one service, so that the leaders join their frames."""
 
 OTHER = {Decision.COMMITTED: Decision.ROLLED_BACK, Decision.ROLLED_BACK: Decision.COMMITTED}
 
@@ -60,8 +63,16 @@ class Producer:
         self.tasks: set[asyncio.Task[None]] = set()
         known = parse(options.certificates)
         tls = known.tls if known else None
-        self.tally = AsyncTally(options.url, group=options.name, timeout_s=TIMEOUT_S, tls=tls)
-        self.tally.check(options.topic)(self.asked)
+        self.clients = [
+            AsyncTally(options.url, group=options.name, timeout_s=TIMEOUT_S, tls=tls) for _ in range(CLIENTS)
+        ]
+        for client in self.clients:
+            client.check(options.topic)(self.asked)
+
+    @property
+    def tally(self) -> AsyncTally:
+        """The client for the latest message."""
+        return self.clients[self.sequence % CLIENTS]
 
     async def asked(self, half: HalfMessage) -> Answer:
         """Answer a transaction check. The client cannot know whether the answer took effect."""
@@ -147,8 +158,10 @@ class Producer:
         """Produce until told to stop, then answer checks until told to exit."""
         orders = Orders()
         works = {Work.PUBLISH: self.publish, Work.TRANSACT: self.transact, Work.CONTRADICT: self.contradict}
-        async with self.tally:
-            await self.tally.start()
+        async with AsyncExitStack() as clients:
+            for client in self.clients:
+                await clients.enter_async_context(client)
+                await client.start()
             telling = asyncio.create_task(orders.tell(self.says))
             loop = asyncio.get_running_loop()
             due, debt = loop.time(), 0.0

@@ -213,13 +213,15 @@ class ForwardingBroker:
         found = await asyncio.gather(*(self.call(Sources.fence_source, principal, *each) for each in fences.items()))
         return max(each.token_min for each in found), [each.rows for each in found if each.rows]
 
-    def submit_publish(self, principal: Principal, frame: Frame) -> None:
+    def submit_publish(self, principal: Principal, frame: Frame, stream: object = None) -> None:
         """Decline: a forwarded frame needs the task of `publish`."""
 
-    def submit_prepare(self, principal: Principal, frame: HalfFrame) -> None:
+    def submit_prepare(self, principal: Principal, frame: HalfFrame, stream: object = None) -> None:
         """Decline: a forwarded frame needs the task of `prepare`."""
 
-    def submit_decisions(self, principal: Principal, group: str, decisions: Sequence[tuple[int, Decision]]) -> None:
+    def submit_decisions(
+        self, principal: Principal, group: str, decisions: Sequence[tuple[int, Decision]], stream: object = None
+    ) -> None:
         """Decline: forwarded decisions need the task of `decide_batches`."""
 
     async def _produce(self, operation: Operation, positional: Sequence[object], named: Arguments) -> object:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic, thread_time
+from typing import Any
 
 import structlog
 
@@ -19,8 +20,6 @@ from tallymq.service.core.overload.policy import INTERVAL_S, OverloadPolicy, Sta
 from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
-from tallymq.txn.model.commands import Command
-from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import Batch, TopicClass
 from tallymq.txn.queries import lookup
 
@@ -76,21 +75,30 @@ class Admission:
             self._check(frame)
         return is_limited or self._timer is not None
 
-    def propose_within_share(self, shard: Shard, command: Command, frame: Frame) -> asyncio.Future[Result]:
-        """Propose a frame if its first topic's tenant has room in the shard's queue. Raises Refused."""
+    def admits_joined(self, topic: TopicInfo) -> bool:
+        """Return whether `admit` would pass a joined frame. If not, each frame is judged, and counted, alone."""
+        # A rate lets a frame of any size pass, so a joined frame would exceed it by many frames.
+        return not topic.options.max_rate and self._error_of(topic, monotonic()) is None
+
+    def propose_within_share[Outcome](
+        self, shard: Shard, frame: Frame, propose: Callable[[], asyncio.Future[Outcome]], frames: int = 1
+    ) -> asyncio.Future[Outcome]:
+        """Call `propose` if the tenant of the frame's first topic has room in the shard's queue. Raises Refused.
+
+        `frames` is the number of frames that a joined frame stands for.
+        """
         queue, topic = self._queues[shard.number], frame.batches[0].topic
-        bodies = [batch.records for batch in frame.batches]
-        size = sum(map(len, bodies)) + FRAME_BYTES
+        size = sum([len(batch.records) for batch in frame.batches]) + frames * FRAME_BYTES
         queue.require(topic, size)
         try:
-            future = self._cluster.propose(shard, command, bodies)
+            future = propose()
         except BaseException:
             queue.give_back(topic, size)
             raise
         future.add_done_callback(lambda _: queue.give_back(topic, size))
         return future
 
-    def proposed(self, shard: Shard, batches: Sequence[Batch], future: asyncio.Future[Result]) -> None:
+    def proposed(self, shard: Shard, batches: Sequence[Batch], future: asyncio.Future[Any]) -> None:
         """Count a frame against its topics' rates, and measure how long it queues."""
         now_s, work = monotonic(), 0
         for batch in batches:
@@ -111,20 +119,26 @@ class Admission:
             topic = self._cluster.find_topic(batch.topic)
             if topic is None:
                 return
-            topic_class = TopicClass(topic.options.topic_class)
-            error = self._limits.error(topic, now_s)
-            if error is None and self._is_short_of_memory and topic_class != TopicClass.CRITICAL:
-                error = Refused(
-                    Error.LOAD_SHED, "its memory alarm is raised", retry_after_ms=SHED_RETRY_MS, topic=topic.name
-                )
-            if error is None and self.policy.sheds(topic_class, now_s):
-                detail = f"{topic.name} is a {topic_class.name.lower()} topic"
-                error = Refused(Error.LOAD_SHED, detail, retry_after_ms=SHED_RETRY_MS, topic=topic.name)
+            error = self._error_of(topic, now_s)
             if error is not None and self.would_store(frame, batch, topic):
+                topic_class = TopicClass(topic.options.topic_class)
                 messages = sum(len(each.record_lengths) for each in frame.batches if each.topic == topic.name)
                 self._metrics.messages_rejected.labels(error.name, topic_class.name.lower()).inc(messages)
                 self._shed += messages if error.name == Error.LOAD_SHED else 0
                 raise error
+
+    def _error_of(self, topic: TopicInfo, now_s: float) -> Refused | None:
+        """Return why a topic gets no new messages now, if so."""
+        topic_class = TopicClass(topic.options.topic_class)
+        if (error := self._limits.error(topic, now_s)) is not None:
+            return error
+        if self._is_short_of_memory and topic_class != TopicClass.CRITICAL:
+            detail = "its memory alarm is raised"
+        elif self.policy.sheds(topic_class, now_s):
+            detail = f"{topic.name} is a {topic_class.name.lower()} topic"
+        else:
+            return None
+        return Refused(Error.LOAD_SHED, detail, retry_after_ms=SHED_RETRY_MS, topic=topic.name)
 
     def would_store(self, frame: Frame, batch: EncodedBatch, topic: TopicInfo) -> bool:
         """Return False if the frame belongs to another node, or was stored before and only needs its reply again."""

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
 
 import google_crc32c
+from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.batches import check_batch_count, check_frame, describe_batch, hashes_of_keys
 from tallymq.proto.broker_logic.layout import adapt, first_count
@@ -35,6 +36,7 @@ from tallymq.service.core.overload.admission import Admission
 from tallymq.service.core.produce.cross_shard import cross_shard_command
 from tallymq.service.core.produce.decisions import propose_decisions
 from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
+from tallymq.service.core.produce.joined import join_frames, own_commands
 from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.service.core.produce.retries import Retries
@@ -68,6 +70,9 @@ from tallymq.txn.model.outcomes import (
 )
 from tallymq.txn.model.types import Batch, Identity, Shipment
 from tallymq.txn.queries.requests import result_of_retry
+
+Decisions = Sequence[tuple[int, Decision]]
+"""Each decision with its shard number."""
 
 
 class Frames:
@@ -122,12 +127,9 @@ class Frames:
 
     def publish(self, principal: str, frame: Frame, retry_on: Shard | None = None) -> Pending[Accepted[StoredBatch]]:
         """Propose messages that become visible at once."""
-        check_optional_name(frame.producer_group, "producer_group")
-        if self._quotas.table:
-            self._quotas.admit(principal, frame)
-        is_tracked = self._admission.admit(frame)
-        identity, shard, batches = self._place(frame)
-        command = Publish(identity, frame.producer_group, principal, batches)
+        command, shard, is_tracked = self._check_plain(principal, frame)
+        identity = command.identity
+        batches = command.batches
         if frame.request is not None:
             request = with_window(frame.request, [self._cluster.topic(batch.topic) for batch in batches])
             command = PublishOnce(identity, frame.producer_group, principal, batches, request)
@@ -156,42 +158,130 @@ class Frames:
         self, principal: str, frame: HalfFrame, retry_on: Shard | None = None
     ) -> Pending[Accepted[HalfBatchStored]]:
         """Propose half messages."""
-        check_producer_group(frame.producer_group, frame.is_reserved)
-        check_range(frame.check_after_ms, CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX, "check_after_ms", zero=True)
-        if self._quotas.table:
-            self._quotas.admit(principal, frame)
-        is_tracked = self._admission.admit(frame)
-        identity, shard, batches = self._place(frame)
-        default_ms = self._reserved_check_after_ms if frame.is_reserved else self._check_after_ms
-        check_after_ms = frame.check_after_ms or default_ms
-        command = Prepare(identity, frame.producer_group, principal, batches, check_after_ms)
+        command, shard, is_tracked = self._check_half(principal, frame)
         if frame.is_cross_shard:
             command = cross_shard_command(self._cluster, shard, frame, command)
         elif frame.record_requests:
             requests = tuple(frame.record_requests)
-            command = PrepareEach(identity, frame.producer_group, principal, batches, check_after_ms, requests)
+            command = PrepareEach(
+                command.identity, frame.producer_group, principal, command.batches, command.check_after_ms, requests
+            )
         if retry_on is not shard or (future := _answer_retry(shard, command)) is None:
             future = self._propose(shard, command, frame, is_tracked=is_tracked)
         return Pending(self._cluster, shard, future, partial(self._prepared, command, shard, monotonic()))
 
+    def store_joined(self, principal: str, frames: Sequence[Frame]) -> Pending[list[object]] | None:
+        """Check frames with the same `join_key` as one frame, and propose their own commands together.
+
+        The outcome has, for each frame, what `publish` or `prepare` gives, or its Refused. If this returns None or
+        raises Refused, nothing was proposed or counted, and the caller submits each frame alone.
+        """
+        frame = join_frames(frames)
+        if not self._may_join(principal, frame):
+            return None
+        whole: Publish | Prepare
+        finish: Callable[..., object]
+        if isinstance(frame, HalfFrame):
+            whole, shard, is_tracked = self._check_half(principal, frame)
+            finish = self._prepared
+        else:
+            whole, shard, is_tracked = self._check_plain(principal, frame)
+            finish = self._published
+            self._piggyback.published(whole.batches)
+        parts = own_commands(whole, frames)
+        propose = partial(self._cluster.propose_joined, shard, whole, parts)
+        future = self._propose_counted(shard, whole, frame, propose, is_tracked=is_tracked, frames=len(frames))
+        proposed_s = monotonic()
+
+        def outcomes_of(results: Sequence[Result]) -> list[object]:
+            outcomes: list[object] = []
+            for (command, _), result in zip(parts, results, strict=True):
+                try:
+                    outcomes.append(finish(command, shard, proposed_s, result))
+                except Refused as refused:
+                    outcomes.append(refused)
+            return outcomes
+
+        return Pending(self._cluster, shard, future, outcomes_of)
+
+    def _may_join(self, principal: str, joined: Frame) -> bool:
+        """Return False if the answer or the accounts could differ from those of the frames alone."""
+        (batch,) = joined.batches
+        topic = self._usable_topic(batch.topic)
+        return (
+            # Each producer with a stale route is reminded of it separately.
+            batch.queue_count == len(topic.queue_shards)
+            # A batch's priorities choose its queue.
+            and not topic.options.priority
+            and self._admission.admits_joined(topic)
+            and (not self._quotas.table or self._quotas.admits_joined(principal, joined))
+        )
+
+    def _check_plain(self, principal: str, frame: Frame) -> tuple[Publish, Shard, bool]:
+        """Admit and validate a frame. Return its command, its shard, and whether admission tracks it."""
+        check_optional_name(frame.producer_group, "producer_group")
+        is_tracked = self._admit(principal, frame)
+        identity, shard, batches = self._place(frame)
+        return Publish(identity, frame.producer_group, principal, batches), shard, is_tracked
+
+    def _check_half(self, principal: str, frame: HalfFrame) -> tuple[Prepare, Shard, bool]:
+        """Like `_check_plain`, for half messages."""
+        check_producer_group(frame.producer_group, frame.is_reserved)
+        check_range(frame.check_after_ms, CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX, "check_after_ms", zero=True)
+        is_tracked = self._admit(principal, frame)
+        identity, shard, batches = self._place(frame)
+        default_ms = self._reserved_check_after_ms if frame.is_reserved else self._check_after_ms
+        check_after_ms = frame.check_after_ms or default_ms
+        return Prepare(identity, frame.producer_group, principal, batches, check_after_ms), shard, is_tracked
+
+    def _admit(self, principal: str, frame: Frame) -> bool:
+        if self._quotas.table:
+            self._quotas.admit(principal, frame)
+        return self._admission.admit(frame)
+
     def _propose(
         self, shard: Shard, command: Publish | Prepare, frame: Frame, *, is_tracked: bool
     ) -> asyncio.Future[Result]:
-        if self._quotas.table:
-            future = self._admission.propose_within_share(shard, command, frame)
-            self._quotas.count(command.principal, frame)
-        else:
-            future = self._cluster.propose(shard, command, [batch.records for batch in frame.batches])
-        if is_tracked:
-            self._admission.proposed(shard, command.batches, future)
+        propose = partial(self._cluster.propose, shard, command, [batch.records for batch in frame.batches])
+        future = self._propose_counted(shard, command, frame, propose, is_tracked=is_tracked)
         if frame.request is not None or frame.record_requests:
             self._retries.proposed(shard, command.principal, frame, future)
         return future
 
-    def decide(
-        self, principal: str, group: str, decisions: Sequence[tuple[int, Decision]]
-    ) -> Pending[tuple[DecisionOutcome, ...]]:
-        """Propose decisions, each given with its shard number, which must be the same for all."""
+    def _propose_counted[Outcome](
+        self,
+        shard: Shard,
+        command: Publish | Prepare,
+        frame: Frame,
+        propose: Callable[[], asyncio.Future[Outcome]],
+        *,
+        is_tracked: bool,
+        frames: int = 1,
+    ) -> asyncio.Future[Outcome]:
+        """Call `propose`, and count the frame against its quotas, its tenant's share and its topics' rates."""
+        if self._quotas.table:
+            future = self._admission.propose_within_share(shard, frame, propose, frames)
+            self._quotas.count(command.principal, frame)
+        else:
+            future = propose()
+        if is_tracked:
+            self._admission.proposed(shard, command.batches, future)
+        return future
+
+    def decide(self, principal: str, group: str, decisions: Decisions) -> Pending[tuple[DecisionOutcome, ...]]:
+        """Propose decisions, which must all be for the same shard."""
+        command, shard = self._check_decisions(principal, group, decisions)
+        return Pending(self._cluster, shard, self._propose_decisions(shard, command), _outcomes)
+
+    def decide_joined(self, principal: str, group: str, frames: Sequence[Decisions]) -> Pending[list[object]]:
+        """Like `store_joined`, for frames of decisions on one shard."""
+        whole, shard = self._check_decisions(principal, group, [each for decisions in frames for each in decisions])
+        parts = [(replace(whole, decisions=tuple([each for _, each in decisions])), ()) for decisions in frames]
+        self._piggyback.decided(shard, whole.decisions, len(frames))
+        future = self._cluster.propose_joined(shard, whole, parts)
+        return Pending(self._cluster, shard, future, lambda results: [*map(_outcomes, results)])
+
+    def _check_decisions(self, principal: str, group: str, decisions: Decisions) -> tuple[Decide, Shard]:
         check_producer_group(group, may_be_reserved=True)
         check_items(len(decisions), 1, DECISIONS_MAX, "decisions")
         shard = self._only_shard({number for number, _ in decisions})
@@ -200,7 +290,7 @@ class Frames:
             if decision.commit & decision.roll_back:
                 raise Refused(Error.CONTRADICTION)
         check_items(records_of(command), 0, RECORDS_MAX, "decisions (counted in records)")
-        return Pending(self._cluster, shard, self._propose_decisions(shard, command), _outcomes)
+        return command, shard
 
     def decide_handles(self, principal: str, group: str, handles: Sequence[Handle], *, commit: bool) -> Pending[None]:
         """Propose the same decision for all handles. The outcome is an error unless every handle gets that decision."""

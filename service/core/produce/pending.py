@@ -4,13 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Any, Protocol
 
 from msgspec import Struct
 
 from tallymq.raftlog.node.proposal_future import Answer, outcome_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.txn.model.outcomes import Result
+
+
+class Submitted[Outcome](Protocol):
+    """A frame of a stream whose outcome is not known yet."""
+
+    def when_done(self, callback: Callable[[object], None]) -> None:
+        """Call back once `result` is ready. The callback should ignore its argument and must not raise."""
+
+    def result(self) -> Outcome:
+        """Return the outcome. Raises Refused."""
 
 
 class Pending[Outcome](Struct, frozen=True):
@@ -21,8 +31,9 @@ class Pending[Outcome](Struct, frozen=True):
 
     _cluster: Cluster
     _shard: Shard
-    _future: asyncio.Future[Result]
-    _finish: Callable[[Result], Outcome]
+    _future: asyncio.Future[Any]
+    """Gives the state machine's result, or a result for each command of a joined proposal."""
+    _finish: Callable[[Any], Outcome]
 
     async def wait(self) -> Outcome:
         """Return the outcome. Raises Refused."""

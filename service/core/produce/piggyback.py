@@ -39,12 +39,12 @@ class Piggyback:
             if not batch.delivery_times_ms:
                 self._delivery.expect(batch.topic, batch.queue, batch.count)
 
-    def decided(self, shard: Shard, decisions: Sequence[Decision]) -> None:
-        """Lease from the queues in which half messages are about to be committed."""
+    def decided(self, shard: Shard, decisions: Sequence[Decision], calls: int = 1) -> None:
+        """Lease from the queues in which half messages are about to be committed, by so many joined `calls`."""
         if not self._delivery.is_awaited or not shard.is_leader:
             return
         counts = Counter[tuple[str, int]]()
-        for decision in decisions[:INSPECTED_MAX]:
+        for decision in decisions[: INSPECTED_MAX * calls]:
             found = half(shard.view, decision.index, decision.batch, with_decisions=False) if decision.commit else None
             if found is not None and (committed := found.in_doubt & decision.commit):
                 counts[found.topic, found.queue] += committed.bit_count()

@@ -70,6 +70,26 @@ class Enforcer:
                 self._metrics.count_quota_rejection(quota, is_tenant(subject))
                 raise exceeded(subject, quota, getattr(self.table[subject], quota), wait_ms, topic.name)
 
+    def admits_joined(self, principal: str, frame: Frame) -> bool:
+        """Return whether the quotas cover all of a joined frame. If not, each frame is judged, and counted, alone.
+
+        `admit` lets a frame of any size go into debt, so a joined frame would exceed a rate by many frames.
+        """
+        now_s = monotonic()
+        (batch,) = frame.batches
+        for subject in self._subjects(principal, batch.topic):
+            allotment = self.allotments.get(subject, _ALONE)
+            for quota, share, amount in (
+                ("messages_per_second", allotment.message_share, len(batch.record_lengths)),
+                ("bytes_per_second", allotment.byte_share, len(batch.records)),
+            ):
+                rate = getattr(self.table[subject], quota)
+                if rate and self._buckets.credit_s((subject, quota), rate, now_s) * rate * share < amount:
+                    return False
+            if self._exceeded_level(subject, frame) is not None:
+                return False
+        return self._cluster.charges is None or not self._cluster.charges.full(batch.topic, principal)
+
     def count(self, principal: str, frame: Frame) -> None:
         """Count a frame that was proposed."""
         now_s = monotonic()

@@ -20,7 +20,7 @@ from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.forwarding.router import GaveUp
 from tallymq.service.core.operations.retries import Repeat
 from tallymq.service.core.overload.read_pause import ReadPause
-from tallymq.service.core.produce.pending import Pending
+from tallymq.service.core.produce.pending import Submitted
 from tallymq.service.core.quotas.connections import Connection
 from tallymq.service.core.shares.byte_window import ByteWindow
 from tallymq.service.core.shares.turns import Turns
@@ -176,7 +176,7 @@ class ProduceStream:
 
     def _submit(self, request: frames_pb2.ProduceRequest, size: int, reply_field: str = "") -> None:
         broker, principal, kind = self._broker, self._principal, request.WhichOneof("request")
-        pending: Pending[Any] | None
+        pending: Submitted[Any] | None
         encode: _Encode
         call: Callable[[], Awaitable[object]]
         is_repeatable = True
@@ -186,17 +186,17 @@ class ProduceStream:
             raise self._window.refusal()
         if kind == "publish":
             frame = frame_of(request.publish, size)
-            pending, encode = broker.submit_publish(principal, frame), publish_reply
+            pending, encode = broker.submit_publish(principal, frame, self), publish_reply
             call = partial(broker.publish, principal, frame)
             is_repeatable = frame.identity.instance != 0 or frame.request is not None
         elif kind == "prepare":
             half = half_frame_of(request.prepare, size)
-            pending, encode = broker.submit_prepare(principal, half), partial(prepare_reply, half.is_cross_shard)
+            pending, encode = broker.submit_prepare(principal, half, self), partial(prepare_reply, half.is_cross_shard)
             call = partial(broker.prepare, principal, half)
             is_repeatable = half.identity.instance != 0
         elif kind == "decide":
             arguments = principal, request.decide.producer_group, decisions_of(request.decide)
-            pending, encode = broker.submit_decisions(*arguments), decide_reply
+            pending, encode = broker.submit_decisions(*arguments, self), decide_reply
             call = partial(broker.decide_batches, *arguments)
         else:
             raise Refused(Error.MISSING_FIELD, "request")

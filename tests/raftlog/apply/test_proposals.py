@@ -89,3 +89,14 @@ def test_names_and_reasons_are_counted() -> None:
     ranges = tuple(LeasedRange("t" * 255, 1, 1, 1, 1) for _ in range(1000))
     assert command_bytes(Acknowledge("g", ranges)) > 255_000
     assert command_bytes(NegativeAcknowledge("g", (), 0, "r" * 1000, False)) > 1_000
+
+
+def test_each_command_of_a_joined_proposal_counts_against_an_entrys_limit() -> None:
+    proposals = Proposals[str](1 << 20, 1 << 20)
+    parts = [(Barrier(), ())] * (COMMANDS_MAX // 2)
+    proposals.add(Barrier(), (), "alone")
+    for waiter in ("first", "second"):
+        proposals.add(Barrier(), (), waiter, parts=parts)
+    taken = proposals.take()
+    assert [proposal.waiter for proposal in taken] == ["alone", "first"]
+    assert len(proposals) == len(parts)

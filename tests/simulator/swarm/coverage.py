@@ -29,7 +29,11 @@ HELD_UPGRADE_FINISHED = "the operator finishes a held upgrade"
 CHANGE_IN_COUNTING = "a shard that counts its usage changes what it has yet to count"
 STEP_BACK = "a shard's time steps back while it has a transaction in doubt or a lease"
 PURGE_OF_LEASES = "a purge takes messages that were delivered and are not finished"
+JOINED_MESSAGES = "the frames of several streams are proposed together"
+JOINED_DECISIONS = "the decisions of several streams are proposed together"
 MEETINGS = (
+    JOINED_MESSAGES,
+    JOINED_DECISIONS,
     PURGE_OF_LEASES,
     STEP_BACK,
     RESET_IN_REDRIVE,
@@ -102,6 +106,10 @@ class Coverage:
                 self.counts[PURGE_OF_LEASES] += any(key.startswith(in_flight) for key in deleted)
             case c.PutQuotas():
                 self.has_restored_quota = False
+
+    def joined(self, whole: c.Command) -> None:
+        """Count a joined proposal."""
+        self.counts[JOINED_DECISIONS if isinstance(whole, c.Decide) else JOINED_MESSAGES] += 1
 
     def refused(self, error: str) -> None:
         """Count the error that a client got."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.model import NodeAddress
-from tallymq.raftlog.apply.proposals import Body, Proposals
+from tallymq.raftlog.apply.proposals import Body, Part, Proposals
 from tallymq.raftlog.apply.replica import Replica
 from tallymq.raftlog.apply.timestamps import Timestamps
 from tallymq.raftlog.node.shard import Caller, ShardHandle
@@ -18,6 +18,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.wiring import Parts
 from tallymq.txn.model.commands import Command
+from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tests.simulator.loop import ProcessLoop
 from tests.simulator.machine import Machine
@@ -192,6 +193,11 @@ class Handle(ShardHandle):
         if "small steps" in self._owner.world.shape.faults and getattr(command, "limit", 0):
             command = replace(command, limit=self._owner.chance.choice((1, 2, 3, 10, 30)))
         return super().propose(command, bodies)
+
+    def propose_joined(self, whole: Command, parts: Sequence[Part]) -> asyncio.Future[Sequence[Result]]:
+        proposed = super().propose_joined(whole, parts)
+        self._owner.world.coverage.joined(whole)
+        return proposed
 
 
 class Host(InstantHost):

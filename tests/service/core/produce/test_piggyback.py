@@ -39,7 +39,7 @@ async def an_idle_dispatcher(node: Running, order: int = admin_pb2.TOPIC_ORDER_N
 
 def expected(node: Running) -> Piggyback:
     assert node.node.parts is not None
-    return node.node.parts.broker._frames._piggyback
+    return node.node.parts.data.frames._piggyback
 
 
 async def test_a_waiting_consumer_gets_a_piggybacked_lease(instant: Running) -> None:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from tallymq.proto.broker_logic.model import Frame, encode_id
+from tallymq.proto.broker_logic.model import Frame, HalfFrame, encode_id
 from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
@@ -16,10 +16,11 @@ from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.state import HalfState
-from tallymq.txn.model.types import Shipment
+from tallymq.txn.model.types import Identity, Shipment
 from tests.simulator.swarm.actions.client import ALWAYS, RANKED, Client, action
 from tests.simulator.swarm.ledger import Sent, number_of
 from tests.support.reference_counts import pairs
+from tests.support.service.broker import outcome_of
 
 GROUP = "bank"
 KEYS = [f"key-{number}" for number in range(6)]
@@ -106,6 +107,42 @@ async def transact_together(client: Client) -> None:
     """Concurrent transactions of one message, which share batches."""
     topic = client.topic()
     await asyncio.gather(*(client.attempt(transact(client, [sent])) for sent in compose(client, 5, topic)))
+
+
+@action("joined frames", 2, c.Publish, c.Prepare, c.Decide)
+async def send_on_many_streams(client: Client) -> None:
+    """Native clients send a frame each, to one queue and in one iteration. Some frames are sent twice."""
+    topic, key, is_half = client.topic(), client.chance.choice(KEYS), client.maybe()
+    route = await client.forwarding.topic(SYSTEM, topic)
+    broker = client.parts.broker
+
+    async def send(sent: Sent) -> None:
+        message = _message(sent)
+        (part,) = place([message], encode_records([message], client.world.now_ms), {topic: route}, 0)
+        identity = Identity(client.chance.getrandbits(63) + 1, 1, client.world.now_ms + 60_000)
+        if is_half:
+            sent.transaction = sent.number
+            frame = HalfFrame(part.batches, GROUP, identity, check_after_ms=CHECK_AFTER_MS)
+        else:
+            frame = Frame(part.batches, GROUP, identity)
+        submit = partial(broker.submit_prepare if is_half else broker.submit_publish, SYSTEM, frame)
+        attempts = [outcome_of(submit, object()) for _ in range(client.chance.choice((1, 1, 2)))]
+        accepted, *_ = await asyncio.gather(*attempts)
+        if isinstance(accepted, Refused):
+            raise accepted
+        if accepted is None:
+            return
+        _note_stored(client, [sent], [encode_id(identity.instance, identity.sequence, 0).hex()])
+        if is_half:
+            (half,) = accepted.batches
+            commits = client.ledger.decide(sent.transaction, commit=client.maybe(0.8))
+            if commits:
+                client.ledger.promises.visible.add(sent.number)
+            decision = c.Decision(half.index, half.batch, identity.instance, 1, int(commits), int(not commits))
+            await outcome_of(broker.submit_decisions, SYSTEM, GROUP, [(accepted.shard, decision)], object())
+
+    messages = [client.ledger.add(topic, key, client.world.now_us) for _ in range(client.chance.choice((3, 6)))]
+    await asyncio.gather(*(client.attempt(send(sent)) for sent in messages))
 
 
 @action("transactions across shards", 2, c.PrepareCoordinator, c.PrepareParticipant, c.Inquire, c.Resolve, c.Confirm)
