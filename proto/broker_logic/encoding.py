@@ -36,52 +36,54 @@ def to_message(refused: Refused) -> messaging_pb2.Refusal:
     )
 
 
-def publish_reply(accepted: Accepted[StoredBatch]) -> messaging_pb2.PublishReply:
+# A stream passes the field of its own reply as `into`. Filling a message in place costs half as much as building one
+# and copying it.
+
+
+def publish_reply(
+    accepted: Accepted[StoredBatch], into: messaging_pb2.PublishReply | None = None
+) -> messaging_pb2.PublishReply:
     """Return the reply to a stored frame."""
-    return messaging_pb2.PublishReply(
-        identity=_identity_message(accepted.identity),
-        batches=[
-            messaging_pb2.StoredBatch(
-                queue=batch.queue, first_offset=batch.first_offset, visible_count=batch.visible_count
-            )
-            for batch in accepted.batches
-        ],
-        repeated_frame=accepted.repeated,
-    )
+    reply = messaging_pb2.PublishReply() if into is None else into
+    _fill_identity(reply.identity, accepted.identity)
+    for batch in accepted.batches:
+        reply.batches.add(queue=batch.queue, first_offset=batch.first_offset, visible_count=batch.visible_count)
+    reply.repeated_frame = accepted.repeated
+    return reply
 
 
-def prepare_reply(is_cross_shard: bool, accepted: Accepted[HalfBatchStored]) -> messaging_pb2.PrepareReply:
+def prepare_reply(
+    is_cross_shard: bool, accepted: Accepted[HalfBatchStored], into: messaging_pb2.PrepareReply | None = None
+) -> messaging_pb2.PrepareReply:
     """Return the reply to a prepared frame."""
-    return messaging_pb2.PrepareReply(
-        identity=_identity_message(accepted.identity),
-        batches=[
-            messaging_pb2.HalfBatch(
-                shard=accepted.shard,
-                index=batch.index,
-                batch=batch.batch,
-                queue=batch.queue,
-                first_position=batch.first_position,
-                count=batch.count,
-            )
-            for batch in accepted.batches
-        ],
-        repeated_frame=accepted.repeated,
-        joint=is_cross_shard,
-    )
+    reply = messaging_pb2.PrepareReply() if into is None else into
+    _fill_identity(reply.identity, accepted.identity)
+    for batch in accepted.batches:
+        reply.batches.add(
+            shard=accepted.shard,
+            index=batch.index,
+            batch=batch.batch,
+            queue=batch.queue,
+            first_position=batch.first_position,
+            count=batch.count,
+        )
+    reply.repeated_frame = accepted.repeated
+    reply.joint = is_cross_shard
+    return reply
 
 
-def decide_reply(outcomes: Sequence[DecisionOutcome]) -> messaging_pb2.DecideReply:
+def decide_reply(
+    outcomes: Sequence[DecisionOutcome], into: messaging_pb2.DecideReply | None = None
+) -> messaging_pb2.DecideReply:
     """Return the reply to decisions."""
-    return messaging_pb2.DecideReply(
-        results=[
-            messaging_pb2.DecisionResult(
-                already_committed_bits=bits_to_bytes(outcome.already_committed),
-                already_rolled_back_bits=bits_to_bytes(outcome.already_rolled_back),
-                refusal=None if outcome.refusal is None else to_message(from_outcome(outcome.refusal)),
-            )
-            for outcome in outcomes
-        ]
-    )
+    reply = messaging_pb2.DecideReply() if into is None else into
+    for outcome in outcomes:
+        reply.results.add(
+            already_committed_bits=bits_to_bytes(outcome.already_committed),
+            already_rolled_back_bits=bits_to_bytes(outcome.already_rolled_back),
+            refusal=None if outcome.refusal is None else to_message(from_outcome(outcome.refusal)),
+        )
+    return reply
 
 
 def delivery_message(delivered: Delivered) -> frames_pb2.Delivery:
@@ -191,7 +193,7 @@ def transaction_message(found: Transaction) -> admin_pb2.Transaction:
     )
 
 
-def _identity_message(identity: Identity) -> messaging_pb2.FrameIdentity:
-    return messaging_pb2.FrameIdentity(
-        instance=identity.instance, sequence=identity.sequence, deadline_ms=identity.deadline_ms
-    )
+def _fill_identity(message: messaging_pb2.FrameIdentity, identity: Identity) -> None:
+    message.instance = identity.instance
+    message.sequence = identity.sequence
+    message.deadline_ms = identity.deadline_ms

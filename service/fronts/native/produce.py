@@ -29,7 +29,8 @@ from tallymq.service.fronts.grpc.calls import log
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode, singles_of_produce
 from tallymq.service.fronts.grpc.intake import END
 
-_Encode = Callable[[Any], Message]
+_Encode = Callable[[Any, Any], Message]
+"""Writes an outcome into a field of a reply."""
 
 
 class Transport(Protocol):
@@ -239,7 +240,7 @@ class ProduceStream:
     ) -> None:
         try:
             reply = messaging_pb2.ProduceReply()
-            getattr(reply, kind).CopyFrom(encode(result()))
+            encode(result(), getattr(reply, kind))
         except Exception as error:  # noqa: BLE001 - every failure is reported to the client as an error code
             self._refuse(correlation, error, size, is_repeatable)
             return
