@@ -7,6 +7,7 @@ import struct
 from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
+from typing import cast
 
 import google_crc32c
 from msgspec.structs import replace
@@ -180,17 +181,15 @@ class Frames:
         if not self._may_join(principal, frame):
             return None
         whole: Publish | Prepare
-        finish: Callable[..., object]
         if isinstance(frame, HalfFrame):
             whole, shard, is_tracked = self._check_half(principal, frame)
-            finish = self._prepared
         else:
             whole, shard, is_tracked = self._check_plain(principal, frame)
-            finish = self._published
             self._piggyback.published(whole.batches)
         parts = own_commands(whole, frames)
         propose = partial(self._cluster.propose_joined, shard, whole, parts)
         future = self._propose_counted(shard, whole, frame, propose, is_tracked=is_tracked, frames=len(frames))
+        finish = cast("Callable[..., object]", self._prepared if isinstance(whole, Prepare) else self._published)
         proposed_s = monotonic()
 
         def outcomes_of(results: Sequence[Result]) -> list[object]:

@@ -81,23 +81,22 @@ class Joiner:
 
     def submit_frame(self, principal: Principal, frame: Frame, stream: object) -> Submitted[Any] | None:
         """Propose a frame. Return None if it must wait for metadata or has a request id."""
-        key = (_caller_of(principal), own) if self._may_wait(stream) and (own := join_key(frame)) else None
+        own = join_key(frame) if self._may_wait(stream) else None
+        key = None if own is None else (_caller_of(principal), own)
         joined = self._find(key, stream)
         if joined is None:
             topics = permissions.produce(self._authorizer, principal, frame)
             if self._metadata_wait.unknown(topics) or frame.request is not None:
                 return None
-            alone: Callable[..., Pending[Any]]
-            alone = self._frames.prepare if isinstance(frame, HalfFrame) else self._frames.publish
             if key is None:
-                return alone(principal.name, frame)
-            joined = self._begin(key, self._frames.store_joined, alone, principal.name)
+                return self._store_alone(principal.name, frame)
+            joined = self._begin(key, self._frames.store_joined, self._store_alone, principal.name)
         return self._add(joined, frame, stream)
 
     def submit_decisions(self, principal: Principal, group: str, frame: Decisions, stream: object) -> Submitted[Any]:
         """Propose a frame of decisions."""
         own = join_key_of_decisions(group, frame) if self._may_wait(stream) else None
-        key = (_caller_of(principal), own) if own else None
+        key = None if own is None else (_caller_of(principal), own)
         joined = self._find(key, stream)
         if joined is None:
             permissions.decide(self._authorizer, principal, group)
@@ -106,6 +105,11 @@ class Joiner:
                 return self._frames.decide(owner, group, frame)
             joined = self._begin(key, self._frames.decide_joined, self._frames.decide, owner, group)
         return self._add(joined, frame, stream)
+
+    def _store_alone(self, principal: str, frame: Frame) -> Pending[Any]:
+        if isinstance(frame, HalfFrame):
+            return self._frames.prepare(principal, frame)
+        return self._frames.publish(principal, frame)
 
     def _may_wait(self, stream: object) -> bool:
         if stream is None:
