@@ -26,7 +26,7 @@ BURSTS_PER_S = 10
 IN_FLIGHT_MAX = 400
 TIMEOUT_S = 8.0
 REPEATS_MAX = 3
-CLIENTS = 3
+CLIENTS = 4
 """Each has its own streams, like the workers of one service, so that the leaders join their frames."""
 
 OTHER = {Decision.COMMITTED: Decision.ROLLED_BACK, Decision.ROLLED_BACK: Decision.COMMITTED}
@@ -60,6 +60,7 @@ class Producer:
         self.decided: list[tuple[AsyncHalf, str]] = []
         """The latest decided halves and their transaction names. None is in doubt: checks do not decide a held half."""
         self.sequence = 0
+        self.bursts = 0
         self.tasks: set[asyncio.Task[None]] = set()
         known = parse(options.certificates)
         tls = known.tls if known else None
@@ -87,8 +88,10 @@ class Producer:
         self.sequence += 1
         message_id = f"{self.options.name}-{self.sequence}"
         body = make_body(message_id)
-        queue = queue_of_key(message_id.encode(), self.options.queues)
-        return body, message_id, Message(message_id, digest(body), self.options.topic, queue)
+        # Every other burst goes to one queue, because only the frames for one queue are joined.
+        key = f"burst-{self.bursts}" if self.bursts % 2 else message_id
+        queue = queue_of_key(key.encode(), self.options.queues)
+        return body, key, Message(message_id, digest(body), self.options.topic, queue)
 
     async def publish(self) -> None:
         """Publish one message."""
@@ -166,6 +169,7 @@ class Producer:
             loop = asyncio.get_running_loop()
             due, debt = loop.time(), 0.0
             while not orders.stopped.is_set():
+                self.bursts += 1
                 debt += self.options.rate / BURSTS_PER_S
                 for _ in range(min(int(debt), IN_FLIGHT_MAX - len(self.tasks))):
                     self.begin(works[self.steps.work()]())
