@@ -123,16 +123,18 @@ class PublishRequest(_message.Message):
     def __init__(self, identity: _Optional[_Union[FrameIdentity, _Mapping]] = ..., producer_group: _Optional[str] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ..., idempotent: _Optional[_Union[IdempotentBatch, _Mapping]] = ..., shipment: _Optional[_Union[Shipment, _Mapping]] = ...) -> None: ...
 
 class Shipment(_message.Message):
-    __slots__ = ("source", "token", "rows", "batches")
+    __slots__ = ("source", "token", "rows", "batches", "epoch")
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     BATCHES_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     source: bytes
     token: int
     rows: bytes
     batches: _containers.RepeatedCompositeFieldContainer[Batch]
-    def __init__(self, source: _Optional[bytes] = ..., token: _Optional[int] = ..., rows: _Optional[bytes] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ...) -> None: ...
+    epoch: int
+    def __init__(self, source: _Optional[bytes] = ..., token: _Optional[int] = ..., rows: _Optional[bytes] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class EnableShipmentsRequest(_message.Message):
     __slots__ = ()
@@ -159,6 +161,26 @@ class FenceSourceReply(_message.Message):
     token: int
     rows: _containers.RepeatedScalarFieldContainer[bytes]
     def __init__(self, token: _Optional[int] = ..., rows: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class FindDataEndRequest(_message.Message):
+    __slots__ = ("topic", "cluster", "epochs")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    EPOCHS_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    cluster: str
+    epochs: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, topic: _Optional[str] = ..., cluster: _Optional[str] = ..., epochs: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class FindDataEndReply(_message.Message):
+    __slots__ = ("cluster", "epochs", "end_time_ms")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    EPOCHS_FIELD_NUMBER: _ClassVar[int]
+    END_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    cluster: str
+    epochs: _containers.RepeatedScalarFieldContainer[int]
+    end_time_ms: int
+    def __init__(self, cluster: _Optional[str] = ..., epochs: _Optional[_Iterable[int]] = ..., end_time_ms: _Optional[int] = ...) -> None: ...
 
 class IdempotentBatch(_message.Message):
     __slots__ = ("request_id", "fingerprint", "batch")

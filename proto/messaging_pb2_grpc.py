@@ -70,6 +70,11 @@ class MessagingStub(object):
                 request_serializer=tallymq_dot_proto_dot_messaging__pb2.FenceSourceRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_messaging__pb2.FenceSourceReply.FromString,
                 _registered_method=True)
+        self.FindDataEnd = channel.unary_unary(
+                '/tallymq.v1.Messaging/FindDataEnd',
+                request_serializer=tallymq_dot_proto_dot_messaging__pb2.FindDataEndRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_messaging__pb2.FindDataEndReply.FromString,
+                _registered_method=True)
         self.Session = channel.stream_stream(
                 '/tallymq.v1.Messaging/Session',
                 request_serializer=tallymq_dot_proto_dot_messaging__pb2.SessionRequest.SerializeToString,
@@ -185,6 +190,13 @@ class MessagingServicer(object):
 
     def FenceSource(self, request, context):
         """Takes a topic over from the earlier outbox shippers of a source. Any node serves it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def FindDataEnd(self, request, context):
+        """Tells an outbox shipper what this cluster may lack after a restore, a recovery or a failover. Any node serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -319,6 +331,11 @@ def add_MessagingServicer_to_server(servicer, server):
                     servicer.FenceSource,
                     request_deserializer=tallymq_dot_proto_dot_messaging__pb2.FenceSourceRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_messaging__pb2.FenceSourceReply.SerializeToString,
+            ),
+            'FindDataEnd': grpc.unary_unary_rpc_method_handler(
+                    servicer.FindDataEnd,
+                    request_deserializer=tallymq_dot_proto_dot_messaging__pb2.FindDataEndRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_messaging__pb2.FindDataEndReply.SerializeToString,
             ),
             'Session': grpc.stream_stream_rpc_method_handler(
                     servicer.Session,
@@ -576,6 +593,33 @@ class Messaging(object):
             '/tallymq.v1.Messaging/FenceSource',
             tallymq_dot_proto_dot_messaging__pb2.FenceSourceRequest.SerializeToString,
             tallymq_dot_proto_dot_messaging__pb2.FenceSourceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FindDataEnd(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/tallymq.v1.Messaging/FindDataEnd',
+            tallymq_dot_proto_dot_messaging__pb2.FindDataEndRequest.SerializeToString,
+            tallymq_dot_proto_dot_messaging__pb2.FindDataEndReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -71,6 +71,8 @@ class MessagingStub:
     """Lets outbox shippers publish shipments. Any node serves it."""
     FenceSource: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.FenceSourceRequest, _messaging_pb2.FenceSourceReply]
     """Takes a topic over from the earlier outbox shippers of a source. Any node serves it."""
+    FindDataEnd: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.FindDataEndRequest, _messaging_pb2.FindDataEndReply]
+    """Tells an outbox shipper what this cluster may lack after a restore, a recovery or a failover. Any node serves it."""
     Session: _grpc.StreamStreamMultiCallable[_messaging_pb2.SessionRequest, _messaging_pb2.SessionReply]
     """Delivers checks to a producer and receives its answers."""
     Subscribe: _grpc.StreamStreamMultiCallable[_messaging_pb2.SubscribeRequest, _messaging_pb2.SubscribeReply]
@@ -119,6 +121,8 @@ class MessagingAsyncStub(MessagingStub):
     """Lets outbox shippers publish shipments. Any node serves it."""
     FenceSource: _aio.UnaryUnaryMultiCallable[_messaging_pb2.FenceSourceRequest, _messaging_pb2.FenceSourceReply]  # type: ignore[assignment]
     """Takes a topic over from the earlier outbox shippers of a source. Any node serves it."""
+    FindDataEnd: _aio.UnaryUnaryMultiCallable[_messaging_pb2.FindDataEndRequest, _messaging_pb2.FindDataEndReply]  # type: ignore[assignment]
+    """Tells an outbox shipper what this cluster may lack after a restore, a recovery or a failover. Any node serves it."""
     Session: _aio.StreamStreamMultiCallable[_messaging_pb2.SessionRequest, _messaging_pb2.SessionReply]  # type: ignore[assignment]
     """Delivers checks to a producer and receives its answers."""
     Subscribe: _aio.StreamStreamMultiCallable[_messaging_pb2.SubscribeRequest, _messaging_pb2.SubscribeReply]  # type: ignore[assignment]
@@ -206,6 +210,14 @@ class MessagingServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_messaging_pb2.FenceSourceReply, _abc.Awaitable[_messaging_pb2.FenceSourceReply]]:
         """Takes a topic over from the earlier outbox shippers of a source. Any node serves it."""
+
+    @_abc_1.abstractmethod
+    def FindDataEnd(
+        self,
+        request: _messaging_pb2.FindDataEndRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_messaging_pb2.FindDataEndReply, _abc.Awaitable[_messaging_pb2.FindDataEndReply]]:
+        """Tells an outbox shipper what this cluster may lack after a restore, a recovery or a failover. Any node serves it."""
 
     @_abc_1.abstractmethod
     def Session(

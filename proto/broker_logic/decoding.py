@@ -60,7 +60,9 @@ def frame_of(request: frames_pb2.PublishRequest, request_bytes: int) -> Frame:
             raise Refused(Error.MALFORMED_REQUEST, "shipment is set together with batches or idempotent")
         sent = request.shipment
         shipment = Shipment(sent.source, sent.token, sent.rows)
-        return Frame(batches_of(sent.batches), request.producer_group, identity, request_bytes, shipment=shipment)
+        epoch = sent.epoch if sent.HasField("epoch") else None
+        batches = batches_of(sent.batches)
+        return Frame(batches, request.producer_group, identity, request_bytes, shipment=shipment, shipment_epoch=epoch)
     if not request.HasField("idempotent"):
         return Frame(batches_of(request.batches), request.producer_group, identity, request_bytes)
     once = request.idempotent

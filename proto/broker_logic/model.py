@@ -56,6 +56,8 @@ class Frame(Struct, frozen=True):
     """Instead of `request`, one for each record, in the frame's order. See `txn.messages.request.store_each`."""
     shipment: Shipment | None = None
     """Set if a relay publishes the frame. See `txn.messages.shipment`."""
+    shipment_epoch: int | None = None
+    """The only cluster epoch in which the shipment may be stored, if it names one."""
 
 
 class HalfFrame(Frame, frozen=True):

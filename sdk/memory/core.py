@@ -24,7 +24,7 @@ from tallymq.memory.checks import Checks, Session
 from tallymq.memory.claims import Claiming
 from tallymq.memory.consumers import Consumers, Subscription
 from tallymq.memory.leases import acknowledge, extend, negative_acknowledge, postpone, release
-from tallymq.memory.produce import ProduceStream, fence_source
+from tallymq.memory.produce import ProduceStream, fence_source, find_data_end
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue, StreamHandler
 from tallymq.proto import admin_pb2, messaging_pb2
@@ -261,6 +261,7 @@ _HANDLERS: dict[str, Callable[[Core, ReplyQueue], StreamHandler]] = {
 }
 _CALLS: dict[str, Callable[[State, bytes], Protobuf]] = {
     MESSAGING + "FenceSource": fence_source,
+    MESSAGING + "FindDataEnd": find_data_end,
     MESSAGING + "Acknowledge": acknowledge,
     MESSAGING + "NegativeAcknowledge": negative_acknowledge,
     MESSAGING + "Extend": extend,

@@ -134,6 +134,13 @@ def fence_source(state: State, raw: bytes) -> messaging_pb2.FenceSourceReply:
     return messaging_pb2.FenceSourceReply(token=result.token_min, rows=[result.rows])
 
 
+def find_data_end(state: State, raw: bytes) -> messaging_pb2.FindDataEndReply:
+    """Answer a FindDataEnd call. This broker is never restored, and has none of the rows that a cluster got."""
+    request = messaging_pb2.FindDataEndRequest.FromString(raw)
+    lacks_rows = request.topic and request.cluster != state.node
+    return messaging_pb2.FindDataEndReply(cluster=state.node, end_time_ms=0 if lacks_rows else None)
+
+
 def _kind(request: frames_pb2.ProduceRequest) -> str:
     """Return the frame's kind, as lose_reply() names it."""
     kind = request.WhichOneof("request")

@@ -56,6 +56,7 @@ from tallymq.txn.consumption import lease
 from tallymq.txn.messages import frame
 from tallymq.txn.messages.shipment import ROWS_BYTES_MAX
 from tallymq.txn.metadata.audit import PLACE_BYTES
+from tallymq.txn.queries.epoch import STARTS_MAX
 from tests.proto.schema import comments_of, public_schema
 from tests.support.tables import for_each
 
@@ -224,6 +225,7 @@ def requested() -> set[str]:
 
 REQUESTED = requested()
 LIST_MAX = {
+    "FindDataEndRequest.epochs": STARTS_MAX,
     "SetZonesRequest.zones": NODES_MAX, "TraceQueueRequest.further_queues": trace.FURTHER_QUEUES_MAX,
     **{f"{rpc}Request.more_message_ids": dead_letters.MORE_IDS_MAX
        for rpc in ("RedriveDeadLetters", "RedriveUnlessOvertaken", "DiscardDeadLetters")},
@@ -309,6 +311,7 @@ LENGTH_MAX = {
     "RemoveNodeRequest.node": validation.NODE_BYTES_MAX, "TransferShardRequest.node": validation.NODE_BYTES_MAX,
     "DrainNodeRequest.node": validation.NODE_BYTES_MAX, "UndrainNodeRequest.node": validation.NODE_BYTES_MAX,
     "ReplaceNodeRequest.node": validation.NODE_BYTES_MAX, "ReplaceNodeRequest.by": validation.NODE_BYTES_MAX,
+    "FindDataEndRequest.cluster": validation.NODE_BYTES_MAX,
     "NodeZone.node": validation.NODE_BYTES_MAX, "NodeZone.zone": validation.ZONE_BYTES_MAX,
     "ReplaceNodeRequest.zone": validation.ZONE_BYTES_MAX,
 }  # fmt: skip
@@ -319,6 +322,7 @@ LEASE = (LEASE_MS_MIN, LEASE_MS_MAX)
 # Ranges that are narrower than the field's type.
 RANGES = {
     **dict.fromkeys(("Shipment.token", "FenceSourceRequest.token"), (1, 2**63 - 1)),
+    **dict.fromkeys(("Shipment.epoch", "FindDataEndRequest.epochs"), (0, 2**63 - 1)),
     "Coordinator.instance": (1, None),
     "Coordinator.deadline_ms": (1, frame.DEADLINE_AHEAD_MS_MAX),
     "UpdateTopicRequest.queue_count": (1, validation.QUEUE_COUNT_MAX),

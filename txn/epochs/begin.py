@@ -21,7 +21,7 @@ from tallymq.txn.model.types import REFUNDS_VERSION, TIME_STEPS_VERSION
 from tallymq.txn.mqtt.layout import SERVERS, Server, last_number
 from tallymq.txn.mqtt.sessions import drop_server
 from tallymq.txn.queries.cross_shard import recorded_version
-from tallymq.txn.queries.epoch import EpochState, epoch_of, inherited_total
+from tallymq.txn.queries.epoch import STARTS_MAX, EpochStart, EpochState, epoch_of, epoch_starts, inherited_total
 
 COUNTED_GAP_MS_MAX = 86_400_000
 """Up to this age, data from before jumps keeps its version. The gap then counts, as an outage does on that version."""
@@ -72,6 +72,8 @@ def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, rep
     newest_ms = max(shard.last_ms for shard in shards)
     needed = TIME_STEPS_VERSION if needs_jump(newest_ms, shards[0].epoch) else REFUNDS_VERSION
     version = max(needed, *(recorded_version(shard.view) for shard in shards))
+    shard_ends_ms = () if survivor is None else tuple(shard.last_ms for shard in shards)
+    starts = (*epoch_starts(shards[0].view), EpochStart(shards[0].epoch, newest_ms, shard_ends_ms))[-STARTS_MAX:]
     for shard in reversed(shards):
         with shard.edit() as draft:
             if shard is shards[0]:
@@ -85,4 +87,4 @@ def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, rep
             if version >= TIME_STEPS_VERSION:
                 # A shard that starts empty has nothing to age, but only a jump lets it follow a corrected clock.
                 time_steps.jump_to_epoch(draft, shard.last_ms or newest_ms)
-            draft.put(keys.EPOCH, EpochState(shard.epoch, draft.index))
+            draft.put(keys.EPOCH, EpochState(shard.epoch, draft.index, starts if shard is shards[0] else ()))

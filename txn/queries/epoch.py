@@ -2,9 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
+
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import Struct, View
+
+
+STARTS_MAX = 64
+"""The most epochs that are remembered."""
+
+
+class EpochStart(Struct, frozen=True):
+    """An epoch, and the time of the last entry that survived into it. `end_ms` is 0 if that is unknown.
+
+    A backup holds all shards at one instant. A recovery cuts each at another point, so it also has `shard_ends_ms`.
+    """
+
+    epoch: int
+    end_ms: int = 0
+    shard_ends_ms: tuple[int, ...] = ()
 
 
 class EpochState(Struct, frozen=True):
@@ -12,6 +29,8 @@ class EpochState(Struct, frozen=True):
 
     epoch: int = 0
     base_index: int = 0
+    starts: tuple[EpochStart, ...] = ()
+    """In the metadata shard: the epochs that the data has passed through, oldest first. No command reads them."""
 
 
 def epoch_state(view: View) -> EpochState:
@@ -22,6 +41,36 @@ def epoch_state(view: View) -> EpochState:
 def epoch_of(view: View) -> int:
     """Return when the cluster was last restored or recovered, in Unix milliseconds, or 0 if it never was."""
     return epoch_state(view).epoch
+
+
+def epoch_starts(view: View) -> tuple[EpochStart, ...]:
+    """Return the epochs that the data of the metadata shard has passed through, oldest first."""
+    state = epoch_state(view)
+    # Stored data: a restore by a release before 0.12.0 recorded only its epoch.
+    return state.starts or ((EpochStart(state.epoch),) if state.epoch else ())
+
+
+def data_end_ms(
+    starts: Sequence[EpochStart], known: Collection[int], topic_id: int | None = None, shards: Collection[int] = ()
+) -> int | None:
+    """Return the time from which this cluster may lack what a sender stored after the epochs `known`. None if nothing.
+
+    With `topic_id`, the time is that of a topic with queues on `shards`. A topic that does not exist has none of those.
+    Without it, the time is the latest that any topic can have.
+    """
+    own = {each.epoch for each in starts}
+    # An epoch that only the sender knows belongs to another restore, of which this cluster has nothing.
+    ends_ms = [epoch for epoch in known if epoch not in own]
+    for start in (each for each in starts if each.epoch not in known):
+        by_shard = start.shard_ends_ms
+        if topic_id is None or not by_shard:
+            ends_ms.append(start.end_ms)
+        elif shards and topic_id < start.epoch and max(shards) < len(by_shard):
+            ends_ms.append(min(by_shard[shard] for shard in shards))
+        else:
+            # The topic was lost, and perhaps created again: ids continue from the epoch. It had any of the shards.
+            ends_ms.append(min(by_shard))
+    return min(ends_ms, default=None)
 
 
 def inherited_total(view: View) -> int:

@@ -17,7 +17,7 @@ from tallymq.txn.consumption.in_flight import entries_at
 from tallymq.txn.messages.queue import offset_at
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.mirror import Checkpoint
+from tallymq.txn.model.mirror import Checkpoint, MirrorPosition
 from tallymq.txn.model.state import QueueEntry, QueueState
 from tallymq.txn.queries.epoch import EpochState
 
@@ -53,6 +53,13 @@ def stream_of(draft: Draft, topic: str, topic_id: int, root: int) -> Stream:
             return {}
         found[number] = queue
     return found
+
+
+def copied_until_ms(draft: Draft, topic_id: int, root: int, site: str) -> int:
+    """At a target: return a time of the source `site` before which every visible message of a stream was copied."""
+    position = draft.get(keys.mirror_position_key(topic_id, root, site), MirrorPosition) or MirrorPosition(site)
+    time_ms = min((each.visible_time_ms for each in position.checkpoints), default=0)
+    return time_ms if position.disorder is None else position.disorder.earliest_ms(time_ms)
 
 
 def resume(draft: Draft, stream: Stream, known: Sequence[Checkpoint], now_ms: int) -> tuple[dict[int, Checkpoint], int]:

@@ -51,6 +51,7 @@ const (
 	Messaging_Produce_FullMethodName             = "/tallymq.v1.Messaging/Produce"
 	Messaging_EnableShipments_FullMethodName     = "/tallymq.v1.Messaging/EnableShipments"
 	Messaging_FenceSource_FullMethodName         = "/tallymq.v1.Messaging/FenceSource"
+	Messaging_FindDataEnd_FullMethodName         = "/tallymq.v1.Messaging/FindDataEnd"
 	Messaging_Session_FullMethodName             = "/tallymq.v1.Messaging/Session"
 	Messaging_Subscribe_FullMethodName           = "/tallymq.v1.Messaging/Subscribe"
 	Messaging_Fetch_FullMethodName               = "/tallymq.v1.Messaging/Fetch"
@@ -86,6 +87,8 @@ type MessagingClient interface {
 	EnableShipments(ctx context.Context, in *EnableShipmentsRequest, opts ...grpc.CallOption) (*EnableShipmentsReply, error)
 	// Takes a topic over from the earlier outbox shippers of a source. Any node serves it.
 	FenceSource(ctx context.Context, in *FenceSourceRequest, opts ...grpc.CallOption) (*FenceSourceReply, error)
+	// Tells an outbox shipper what this cluster may lack after a restore, a recovery or a failover. Any node serves it.
+	FindDataEnd(ctx context.Context, in *FindDataEndRequest, opts ...grpc.CallOption) (*FindDataEndReply, error)
 	// Delivers checks to a producer and receives its answers.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionReply], error)
 	// Streams messages to a consumer, as its credit allows.
@@ -190,6 +193,16 @@ func (c *messagingClient) FenceSource(ctx context.Context, in *FenceSourceReques
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FenceSourceReply)
 	err := c.cc.Invoke(ctx, Messaging_FenceSource_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *messagingClient) FindDataEnd(ctx context.Context, in *FindDataEndRequest, opts ...grpc.CallOption) (*FindDataEndReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindDataEndReply)
+	err := c.cc.Invoke(ctx, Messaging_FindDataEnd_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -361,6 +374,8 @@ type MessagingServer interface {
 	EnableShipments(context.Context, *EnableShipmentsRequest) (*EnableShipmentsReply, error)
 	// Takes a topic over from the earlier outbox shippers of a source. Any node serves it.
 	FenceSource(context.Context, *FenceSourceRequest) (*FenceSourceReply, error)
+	// Tells an outbox shipper what this cluster may lack after a restore, a recovery or a failover. Any node serves it.
+	FindDataEnd(context.Context, *FindDataEndRequest) (*FindDataEndReply, error)
 	// Delivers checks to a producer and receives its answers.
 	Session(grpc.BidiStreamingServer[SessionRequest, SessionReply]) error
 	// Streams messages to a consumer, as its credit allows.
@@ -418,6 +433,9 @@ func (UnimplementedMessagingServer) EnableShipments(context.Context, *EnableShip
 }
 func (UnimplementedMessagingServer) FenceSource(context.Context, *FenceSourceRequest) (*FenceSourceReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FenceSource not implemented")
+}
+func (UnimplementedMessagingServer) FindDataEnd(context.Context, *FindDataEndRequest) (*FindDataEndReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindDataEnd not implemented")
 }
 func (UnimplementedMessagingServer) Session(grpc.BidiStreamingServer[SessionRequest, SessionReply]) error {
 	return status.Error(codes.Unimplemented, "method Session not implemented")
@@ -590,6 +608,24 @@ func _Messaging_FenceSource_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MessagingServer).FenceSource(ctx, req.(*FenceSourceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Messaging_FindDataEnd_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindDataEndRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MessagingServer).FindDataEnd(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Messaging_FindDataEnd_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MessagingServer).FindDataEnd(ctx, req.(*FindDataEndRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -829,6 +865,10 @@ var Messaging_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FenceSource",
 			Handler:    _Messaging_FenceSource_Handler,
+		},
+		{
+			MethodName: "FindDataEnd",
+			Handler:    _Messaging_FindDataEnd_Handler,
 		},
 		{
 			MethodName: "Fetch",

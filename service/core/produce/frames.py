@@ -70,6 +70,7 @@ from tallymq.txn.model.outcomes import (
     StoredBatch,
 )
 from tallymq.txn.model.types import Batch, Identity, Shipment
+from tallymq.txn.queries.epoch import epoch_of
 from tallymq.txn.queries.requests import result_of_retry
 
 Decisions = Sequence[tuple[int, Decision]]
@@ -137,14 +138,17 @@ class Frames:
         elif frame.record_requests:
             command = PublishEach(identity, frame.producer_group, principal, batches, tuple(frame.record_requests))
         elif frame.shipment is not None:
-            command = self._shipping(command, shard, frame.shipment)
+            command = self._shipping(command, shard, frame.shipment, frame.shipment_epoch)
         if retry_on is not shard or (future := _answer_retry(shard, command)) is None:
             self._piggyback.published(batches)
             future = self._propose(shard, command, frame, is_tracked=is_tracked)
         return Pending(self._cluster, shard, future, partial(self._published, command, shard, monotonic()))
 
-    def _shipping(self, plain: Publish, shard: Shard, shipment: Shipment) -> Ship:
+    def _shipping(self, plain: Publish, shard: Shard, shipment: Shipment, epoch: int | None) -> Ship:
         check_source(shipment.source, shipment.token)
+        # The topic is placed, so the metadata replica is not empty. An epoch begins only while all nodes are stopped.
+        if epoch is not None and epoch != epoch_of(self._cluster.metadata.view):
+            raise Refused(Error.SHIPMENT_FENCED, message="The cluster is in another epoch than the shipment names.")
         if len(shipment.rows) > ROWS_BYTES_MAX:
             raise Refused(Error.SHIPMENT_TOO_LARGE)
         topic = self._cluster.topic(plain.batches[0].topic)

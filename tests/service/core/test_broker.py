@@ -96,6 +96,7 @@ CALLS = {
     "decide_batches": (Action.DECIDE, PRODUCERS, ["shop", [(1, Decision(1, 0, 1, 1, 1, 0))]], {}),
     "locate_shipments": (Action.PUBLISH, TOPIC, ["orders"], {}),
     "fence_source": (Action.PUBLISH, TOPIC, [1, FenceSource("orders", 1, 0, bytes(16), 1)], {}),
+    "find_copied_time": (Action.PUBLISH, TOPIC, [1, "orders", "paris"], {}),
     "watch": (Action.CONSUME, TOPIC, ["readers", "orders", [1], 0], {}),
     "watch_handler": (Action.CONSUME, TOPIC, ["readers", "orders", Handler("bill"), 0], {}),
     "claim_group": (Action.CONSUME, TOPIC, ["readers", "orders", Claim(Database("mysql", "shop", "1" * 32)), 0], {}),
@@ -131,8 +132,8 @@ CALLS = {
 
 async def test_every_call_is_authorized_before_it_acts(denied, broker):
     public = {name for name in (*vars(type(broker)), *BY_NAME) if not name.startswith("_") and "." not in name}
-    # Enabling shipments needs only an identity, which the security matrix tests.
-    assert public - {"enable_shipments"} == set(CALLS)
+    # Enabling shipments and listing epochs need only an identity, which the security matrix tests.
+    assert public - {"enable_shipments", "list_epochs"} == set(CALLS)
     for name, (action, resource, arguments, keywords) in CALLS.items():
         denied.clear()
         with pytest.raises(Refused, match="NOT_AN_OPERATOR"):

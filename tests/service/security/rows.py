@@ -145,6 +145,7 @@ MESSAGING = (
     ),
     Row("Messaging.EnableShipments", ()),
     Row("Messaging.FenceSource", topic("publish"), lambda n: {"topic": n.topic, "source": bytes(16), "token": 1}),
+    Row("Messaging.FindDataEnd", topic("publish"), lambda n: {"topic": n.topic}),
     Row("Messaging.Subscribe", CONSUME, subscription),
     Row("Messaging.Fetch", CONSUME, lambda n: {"consumer_group": n.group, "topic": n.topic, "consumer": 1}),
     Row("Messaging.ClaimFilter", CONSUME, lambda n: {"consumer_group": n.group, "topic": n.topic, "tags": "*"}),
