@@ -28,7 +28,9 @@ import xxhash
 
 from tallymq._db.identity import identify
 from tallymq._db.steps import Plain, Rows, Statement, number, text
-from tallymq._outbox import reading, rows
+from tallymq._inbox.sql.pruning import clock_ms
+from tallymq._outbox import keeping, kept_rows, reading, rows
+from tallymq._outbox.keeping import Keeping
 from tallymq._outbox.rows import Row, begin_watched
 from tallymq.databases import schema
 
@@ -59,6 +61,8 @@ class Round:
     """The topics whose waiting rows an earlier shipper may have published. Each must be taken over with `Tenure.fence`
     before its rows are shipped.
     """
+    keeping: Keeping | None = None
+    """The group's row in `tallymq_keeping` at the claim, if the group keeps the rows that it ships."""
 
 
 @dataclass(slots=True)
@@ -70,6 +74,8 @@ class Published:
     names: list[bytes] = field(default_factory=list)
     """The rows that an earlier shipper has published, encoded by `rows.names_of`."""
     token_min: int = 0
+    time_ms: int = 0
+    """The broker's time at its last reply, and so no earlier than the time at which it stored any of these rows."""
     fenced: set[str] = field(default_factory=set)
     """The topics that this shipper has taken over, or that no longer exist."""
 
@@ -119,6 +125,7 @@ def claim(
         found = yield from _take_source(dialect, found)
     if found.source:
         found = yield from _with_own_id(dialect, found)
+        found = yield from _with_keeping(dialect, found)
     yield Statement("COMMIT")
     return found
 
@@ -156,6 +163,60 @@ def leave(group: str, owner: str) -> Plain:
     yield Statement(sql, [group, owner])
 
 
+def supersede(dialect: str, group: str) -> Generator[Statement, Rows, int]:
+    """End the tenure of the shipper that is at work, and return the new fencing token.
+
+    The caller's transaction then has the source row locked, so no round runs until it ends.
+    """
+    token = (yield from _take_source(dialect, Round(group, secrets.token_hex(16), 0))).token
+    yield from _follow_token(group, token - 1, token)
+    return token
+
+
+def replace_source(group: str) -> Plain:
+    """Give the source a new id, after `supersede`.
+
+    Under the old id, shards remember the last shipment. A takeover would delete its rows instead of sending them again.
+    """
+    sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
+    yield Statement(sql, [secrets.randbits(63), _source_row(group)])
+
+
+def note_unkept(dialect: str, group: str, broker_ms: int) -> Generator[Statement, Rows, bool]:
+    """Record whether a shipper that keeps no rows has run a round since the last call, and return that.
+
+    Such a shipper is of an earlier release, or its role cannot see `tallymq_keeping`.
+    """
+    found = yield Statement(
+        "SELECT 1 FROM tallymq_keeping AS kept, tallymq_relay AS shipped "
+        "WHERE kept.producer_group = ? AND shipped.producer_group = ? AND kept.token <> shipped.token",
+        [group, _source_row(group)],
+    )
+    if not found.rows:
+        return False
+    yield from begin_watched(dialect)
+    token = yield from supersede(dialect, group)
+    yield from keeping.update(group, token=token, unkept_ms=(yield from clock_ms(dialect)))
+    yield from keeping.raise_complete_time(group, broker_ms)
+    yield Statement("COMMIT")
+    return True
+
+
+def _follow_token(group: str, former: int, token: int) -> Plain:
+    """Raise the token in `tallymq_keeping` with the source's. If it has fallen behind, leave that to `note_unkept`."""
+    sql = "UPDATE tallymq_keeping SET token = ? WHERE producer_group = ? AND token = ?"
+    yield Statement(sql, [token, group, former])
+
+
+def _with_keeping(dialect: str, claimed: Round) -> Generator[Statement, Rows, Round]:
+    """Read whether the group keeps its rows. The source row is locked, so a later change supersedes this claim."""
+    known = yield from keeping.find(dialect, claimed.group)
+    if known is None or not known.keep_ms:
+        return claimed
+    yield from _follow_token(claimed.group, claimed.token - 1, claimed.token)
+    return replace(claimed, keeping=known)
+
+
 def _raise_token(held: Round, token: int) -> Generator[Statement, Rows, bool]:
     """Replace the fencing token of a round. Return False if its shipper was superseded."""
     sql = f"UPDATE tallymq_relay SET token = ? WHERE {_HELD}"
@@ -165,7 +226,7 @@ def _raise_token(held: Round, token: int) -> Generator[Statement, Rows, bool]:
 def _finish(
     dialect: str, last: Round, published: Published, *, is_last: bool = False
 ) -> Generator[Statement, Rows, int]:
-    """Begin a round and delete the published rows. Return its token, or roll back and return 0."""
+    """Begin a round, and delete or keep the published rows. Return its token, or roll back and return 0."""
     yield from begin_watched(dialect)
     if is_last:
         # Lock the lease row before the source row, in the same order as `claim`.
@@ -174,7 +235,12 @@ def _finish(
     if not (yield from _raise_token(last, token)):
         yield Statement("ROLLBACK")
         return 0
-    yield from rows.delete(dialect, [*published.numbers, *(yield from rows.named(published.names))])
+    numbers = [*published.numbers, *(yield from rows.named(published.names))]
+    if last.keeping is None:
+        yield from rows.delete(dialect, numbers)
+    else:
+        yield from kept_rows.keep(dialect, numbers, published.time_ms)
+        yield from _follow_token(last.group, last.token, token)
     return token
 
 

@@ -150,6 +150,12 @@ def has_waiting(group: str) -> Generator[Statement, Rows, bool]:
     return bool((yield Statement(ANY_WAITING, [group])).rows)
 
 
+def oldest_id(group: str) -> Generator[Statement, Rows, int | None]:
+    """Return the id of the group's oldest waiting row, if it has one."""
+    found = yield Statement(ANY_WAITING, [group])
+    return number(found.rows[0][0]) if found.rows else None
+
+
 def newest() -> Generator[Statement, Rows, int]:
     """Return an id that no committed row exceeds."""
     return number((yield Statement("SELECT MAX(row_id) FROM tallymq_outbox")).rows[0][0] or 0)

@@ -37,6 +37,8 @@ INSERT_BYTES_MAX = 1024 * 1024
 WAITING = "WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND row_id > ?"
 _COLUMNS = "producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, created_ms"
 """The columns to insert. Stored data: `txn_id` has no default in older tables, and queries would miss a NULL."""
+DELETE_LISTED = "DELETE FROM tallymq_outbox WHERE row_id IN (SELECT unnest(CAST(string_to_array(?, ',') AS bigint[])))"
+"""For PostgreSQL: one text for any number of rows, which the driver and the server need not parse again."""
 _NAME = struct.Struct(">qQ")
 
 
@@ -161,9 +163,7 @@ def shipped_in(group: str, identities: Sequence[str]) -> Generator[Statement, Ro
 def delete(dialect: str, numbers: Sequence[int]) -> Plain:
     """Delete rows, in a shipper's transaction."""
     if dialect == "postgresql" and numbers:
-        # One text for any number of rows, which the driver and the server need not parse again.
-        sql = "DELETE FROM tallymq_outbox WHERE row_id IN (SELECT unnest(CAST(string_to_array(?, ',') AS bigint[])))"
-        yield Statement(sql, [",".join(map(str, numbers))])
+        yield Statement(DELETE_LISTED, [",".join(map(str, numbers))])
         return
     for chunk, marks in chunks(numbers):
         sql = f"DELETE FROM tallymq_outbox WHERE row_id IN ({marks})"  # noqa: S608 - only "?"

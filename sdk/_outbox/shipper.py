@@ -29,6 +29,7 @@ from tallymq._db.steps import now_ms
 from tallymq._db.tables import is_refusal
 from tallymq._outbox import other_groups, reading, rows, schedule
 from tallymq._outbox.fallback import Outbox, holding_topics, may_hold_keys, refresh_order
+from tallymq._outbox.keeper import Keeper
 from tallymq._outbox.leaseholder import Leaseholder, LeaseState
 from tallymq._outbox.leases import Round
 from tallymq._outbox.legacy_rows import SKIP_S, LegacyRows
@@ -119,6 +120,7 @@ class Shipper:
 
         self._phase = Phase.NEW
         self._lease = Leaseholder(engine, background_sql, outbox.group)
+        self.keeper = Keeper(engine, background_sql, outbox.group)
         self._schedule = Schedule()
         self._task: asyncio.Task[None] | None = None
         self._stepping = asyncio.Lock()
@@ -324,7 +326,12 @@ class Shipper:
         """Do one round of work and return whether to continue at once. Raises TallyError or a driver error."""
         is_woken = self._schedule.begin_round()
         try:
-            return await self._step(is_woken)
+            await self._reach.check()
+            if not await self.keeper.prepare():
+                await self._lease.release()
+                return False
+            has_more = await self._step(is_woken)
+            return await self.keeper.prune() or has_more
         except Exception:
             # Release the lease, because another shipper may fare better.
             with contextlib.suppress(Exception):
@@ -332,7 +339,6 @@ class Shipper:
             raise
 
     async def _step(self, is_woken: bool) -> bool:
-        await self._reach.check()
         await self.left_behind.check()
         for topic in list(self._created):
             retry = partial(rows.retry_topic, group=self._outbox.group, topic=topic, reason=Error.UNKNOWN_TOPIC.name)
@@ -346,6 +352,9 @@ class Shipper:
         self._holding, routes = holding_topics(self._engine), dict(self._engine.routes.topics)
         skipped = held_back.union(self._skipped_until)
         found = await self._next_round(skipped, is_woken)
+        if found is not None and not self.keeper.admits(found.keeping):
+            await self._lease.release()
+            return True
         if found is not None and found.shipped:
             await self._legacy_rows.settle(found)
             return True
@@ -461,6 +470,7 @@ class Shipper:
             self._skip(error.topic or topic, error, max(RETRY_S, error.retry_after_s))
             return
         if error.name in SUPERSEDED:
+            self.keeper.doubt()
             return
         if isinstance(error, UnknownTopic) or error.name in RETRIED:
             for row in failed:

@@ -34,7 +34,9 @@ from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
 
 SUPERSEDED = frozenset((Error.SHIPMENT_FENCED, Error.SHIPMENT_TOO_LARGE))
-"""Errors that mean that another shipper has used a higher fencing token, or the same token."""
+"""Errors that mean that another shipper has used a higher fencing token, or the same token. The first also
+means that the cluster is in another epoch than the shipment names.
+"""
 LEAP = 1 << 20
 """If a shard knows a higher token than the database, the next token exceeds the shard's by this much. The shipper of a
 copy of the database may still be raising the shard's token.
@@ -102,6 +104,7 @@ class Tenure:
                 MESSAGING + "FenceSource", request, type(reply), timeout_s, waits=False
             )
         self._published.names += reply.rows
+        self._published.time_ms = self._engine.routes.clock.deadline_ms(0)
         if reply.token > request.token:
             self._published.token_min = max(self._published.token_min, reply.token + LEAP)
         self._published.fenced.add(topic)
@@ -136,6 +139,8 @@ class Tenure:
         for frame in cut_frames(list(items)):
             rows = [items[item] for item in frame]
             shipment = frames_pb2.Shipment(source=self.round.source, token=self.round.token, rows=names_of(rows))
+            if self.round.keeping is not None:
+                shipment.epoch = self.round.keeping.history.epoch
             self._in_doubt += 1
             try:
                 await self._engine.ship(shard, frame, shipment)
@@ -145,4 +150,5 @@ class Tenure:
                 return Failure(rows, error)
             self._in_doubt -= 1
             self._published.numbers += [row.number for row in rows]
+            self._published.time_ms = self._engine.routes.clock.deadline_ms(0)
         return None

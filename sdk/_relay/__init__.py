@@ -12,5 +12,5 @@ the job of the client's outbox shipper (`_outbox`), which runs in the same proce
 - Restores: `registration` and `notes` record the table in the database, `epochs` decides when its ids start anew, and
   `restores` sets aside the rows that could be applied twice.
 - Operators: `status` and `metrics` count the rows, in the `database` that a command is given. `url_file` follows that
-  database's URL when it changes.
+  database's URL when it changes. `resend` sends kept rows again.
 """

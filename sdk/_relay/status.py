@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from tallymq._base.formats import time_text
 from tallymq._db.reach import require_all_rows
 from tallymq._db.steps import Rows, Statement, begin, now_ms, number, text
+from tallymq._outbox import keeping, resending
 from tallymq._relay.catalog import columns_of
 from tallymq._relay.encoding import time_of
 from tallymq._relay.layout import MIGRATE_HINT, layout_of, text_as_bytes
@@ -50,6 +51,46 @@ class RejectedRow:
     refusal: str
     reason: str
     time: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class KeptGroup:
+    """A producer group that keeps its sent rows, and its last resend."""
+
+    group: str
+    keep_ms: int
+    complete_since: str | None
+    """Every row that was sent since then is kept. None if all that the group has ever sent are."""
+    cluster: str
+    resend_time: str | None
+    resend_rows: int
+    resend_waiting: int
+    gap_from: str | None
+    gap_until: str | None
+    """The period that the last resend needed, and for which rows were not kept."""
+    problems: Sequence[str]
+
+
+def kept_groups(dialect: str) -> Generator[Statement, Rows, list[KeptGroup]]:
+    """Return the groups that keep their sent rows."""
+    groups = []
+    for known in (yield from keeping.find_all(dialect)):
+        progress = yield from resending.progress(dialect, known)
+        groups.append(
+            KeptGroup(
+                group=known.producer_group,
+                keep_ms=known.keep_ms,
+                complete_since=time_text(known.complete_ms),
+                cluster=known.history.cluster,
+                resend_time=time_text(known.resend_ms),
+                resend_rows=known.resend_rows,
+                resend_waiting=progress.waiting_rows,
+                gap_from=time_text(known.gap_from_ms),
+                gap_until=time_text(known.gap_until_ms),
+                problems=[*progress.activity(), *progress.losses()],
+            )
+        )
+    return groups
 
 
 def backlogs(dialect: str, table: Table) -> Generator[Statement, Rows, list[Backlog]]:

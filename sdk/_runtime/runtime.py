@@ -34,6 +34,7 @@ from tallymq._db.tables import probe
 from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import Sender
 from tallymq._inbox.keepalive import Keepalive
+from tallymq._outbox import kept_upkeep
 from tallymq._outbox.fallback import Outbox
 from tallymq._outbox.rows import probe_outbox
 from tallymq._outbox.shipper import Shipper
@@ -191,6 +192,8 @@ class Runtime:
         if self._reader is not None:
             group = self._registry.settings.group
             await probe(self._reader.run(lambda dialect: probe_outbox(dialect, group)), "tallymq_outbox")
+            if self._registry.settings.keep_sent_ms:
+                await probe(self._reader.run(kept_upkeep.probe), "tallymq_keeping or tallymq_sent")
 
     def open_sessions(self) -> None:
         """Open the check sessions if they are not open and this client can answer checks."""
@@ -320,14 +323,14 @@ class Runtime:
         if rejection and (self._watches_broker or any(part.problems for part in parts)):
             parts.append(rejected(rejection.error))
         if self._shipper is not None:
-            parts.append(self._shipper.left_behind.health())
+            parts += [self._shipper.left_behind.health(), self._shipper.keeper.health()]
         return combined([*parts, *(each.health() for each in self._streaks())])
 
     def _streaks(self) -> list[FailureStreak]:
         """Return the failure streaks of the background loops. Thread-safe."""
         streaks = [self._cleaner.streak, *self._upkeep.streaks]
         if self._shipper is not None:
-            streaks.append(self._shipper.streak)
+            streaks += [self._shipper.streak, self._shipper.keeper.streak]
         if self._checks is not None:
             streaks += self._checks.streaks()
         return streaks

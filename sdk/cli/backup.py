@@ -39,7 +39,7 @@ def backup() -> None:
 
 
 @contextmanager
-def _as_failure() -> Iterator[None]:
+def as_failure() -> Iterator[None]:
     """Report the errors of the storage, for the commands that need no server."""
     try:
         yield
@@ -74,12 +74,12 @@ def create(run: Run, url: str, max_rate: int, full: bool) -> None:
 @backup.command("list", examples=("tallymq backup list /mnt/backups",))
 @click.argument("url")
 @pass_run
-@_as_failure()
+@as_failure()
 def list_backups(run: Run, url: str) -> None:
     """List the backups, oldest first. Needs no server."""
     repository = open_repository(url)
 
-    @_as_failure()
+    @as_failure()
     def read(backup_id: str) -> Item:
         return item_of(backup_of(repository.read_manifest(backup_id)))
 
@@ -92,7 +92,7 @@ def list_backups(run: Run, url: str) -> None:
 @click.option("--backup", "wanted", metavar="ID", help="The backup to verify.  [default: the latest]")
 @click.option("--all", "every", is_flag=True, help="Verify every backup.")
 @pass_run
-@_as_failure()
+@as_failure()
 def verify(run: Run, url: str, wanted: str | None, every: bool) -> None:
     """Read every file of a backup and compare its checksum. Needs no server."""
     if every and wanted is not None:
@@ -100,7 +100,7 @@ def verify(run: Run, url: str, wanted: str | None, every: bool) -> None:
     repository, intact = open_repository(url), set[str]()
     found = repository.find("latest" if wanted is None else wanted)
 
-    @_as_failure()
+    @as_failure()
     def check(backup_id: str) -> Item:
         return item_of(backup_of(repository.verify(backup_id, intact, run.printer.say)), intact=True)
 
@@ -120,7 +120,7 @@ def verify(run: Run, url: str, wanted: str | None, every: bool) -> None:
 @click.option("--dry-run", is_flag=True, help="Only show what would be deleted.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask.")
 @pass_run
-@_as_failure()
+@as_failure()
 def prune(
     run: Run, url: str, keep: int | None, keep_within: int | None, wanted: tuple[str, ...], dry_run: bool, yes: bool
 ) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import datetime
 
 import click
 
@@ -26,8 +27,9 @@ from tallymq.cli.values import valid_text
 @click.option("--group", type=valid_text, default="", metavar="NAME", help="Only this producer group's rows.")
 @click.option("--strict", is_flag=True, help="Exit with 8 for warnings too.")
 @click.option("--advice", is_flag=True, help="Include advice in output for programs. Text always has it.")
+@click.option("--backups", metavar="URL", help="Check that the rows of keep_sent reach back to the last backup there.")
 @pass_run
-def doctor(run: Run, urls: Sequence[str], group: str, strict: bool, advice: bool) -> None:
+def doctor(run: Run, urls: Sequence[str], group: str, strict: bool, advice: bool, backups: str | None) -> None:
     """Check a database for what would lose or hold up messages, and print each fix.
 
     It changes nothing and needs no server. Connect as the application does. It exits with 8 if it finds an error.
@@ -37,9 +39,11 @@ def doctor(run: Run, urls: Sequence[str], group: str, strict: bool, advice: bool
     from tallymq.doctor import examine
 
     timeout_s = min(TIMEOUT_S_MAX, run.timeout_ms / 1000)
+    last_backup = None if backups is None else _last_backup_time(backups)
     with database(one_url(urls)) as source:
         # A program may take any element of the list for a problem.
-        findings = examine(source, group=group, timeout_s=timeout_s, advice=advice or not run.printer.for_programs)
+        advice = advice or not run.printer.for_programs
+        findings = examine(source, group=group, timeout_s=timeout_s, advice=advice, last_backup=last_backup)
     problems = [each for each in findings if each.level != "advice"]
     if run.printer.for_programs:
         run.printer.list([*map(item_of, findings)], (), "No problems found.")
@@ -51,3 +55,12 @@ def doctor(run: Run, urls: Sequence[str], group: str, strict: bool, advice: bool
             run.printer.heading(f"  fix: {show(each.fix)}")
     if any(strict or each.level == "error" for each in problems):
         raise click.exceptions.Exit(Exit.DIFFERENT)
+
+
+def _last_backup_time(url: str) -> datetime:
+    from tallymq.admin.backups import backup_of, open_repository
+    from tallymq.cli.backup import as_failure
+
+    with as_failure():
+        repository = open_repository(url)
+        return backup_of(repository.read_manifest(repository.find("latest"))).time

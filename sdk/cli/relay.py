@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -20,6 +21,8 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, usage_errors
 from tallymq.cli.listening import listening
 from tallymq.cli.printer import Column
+from tallymq.cli.relay_resend import resend
+from tallymq.cli.values import duration
 from tallymq.cli.worker import LOG_FORMAT
 from tallymq.databases.schema import IDS_MAX
 
@@ -42,6 +45,15 @@ _REJECTED = (
     Column("TOPIC", "topic"),
     Column("ERROR", "refusal"),
     Column("REASON", "reason"),
+)
+_KEPT = (
+    Column("KEEPING GROUP", "group"),
+    Column("FOR", "keep_ms", lambda keep_ms: duration_text(int(str(keep_ms))), right=True),
+    Column("COMPLETE SINCE", "complete_since"),
+    Column("CLUSTER", "cluster"),
+    Column("LAST RESEND", "resend_time"),
+    Column("ROWS", "resend_rows", right=True),
+    Column("WAITING", "resend_waiting", right=True),
 )
 
 listen_option = click.option("--listen-http", default="", metavar="HOST:PORT", help="Serve /metrics and /health there.")
@@ -67,6 +79,10 @@ _source_options = parameters(
 """The arguments of `table_of`."""
 
 
+def _keep_sent(text: str) -> timedelta | str:
+    return text if text == "off" else timedelta(milliseconds=duration(text))
+
+
 class _RunByDefault(Group):
     """Takes `relay ARGUMENTS` for `relay run ARGUMENTS`."""
 
@@ -80,13 +96,14 @@ relay = _RunByDefault(
     help="Publish the rows of a database table, so that any program sends messages with an INSERT.\n\n"
     f"`tallymq relay DATABASE_URL` is short for `tallymq relay run DATABASE_URL`. The URL may be in {URL_VARIABLE}.",
 )
+relay.add_command(resend)
 
 
 @relay.command(
     name="run",
     examples=(
         "tallymq relay run postgresql://bank@localhost/bank",
-        "tallymq relay postgresql://bank@localhost/bank --group bank-a",
+        "tallymq relay postgresql://bank@localhost/bank --group bank-a --keep-sent 2d",
         "tallymq relay sqlite:///bank.db --listen-http 127.0.0.1:7074",
         "tallymq relay mysql://bank@localhost/bank --table outbox --columns debezium --topic 'outbox.event.{}'",
         "tallymq relay --table events --columns key=order_id,body=data --topic orders",
@@ -107,9 +124,25 @@ relay = _RunByDefault(
     show_default=True,
     help="Whether later rows of a rejected row's key wait for it, on a key-ordered topic.",
 )
+@click.option(
+    "--keep-sent",
+    type=_keep_sent,
+    metavar="DURATION|off",
+    help="Keep sent rows for so long, and send them again if the cluster is restored or replaced by a second site.  "
+    "[default: as the group does]",
+)
 @listen_option
 @pass_run
-def run_(run: Run, /, urls: Sequence[str], group: str, on_rejected: str, listen_http: str, **table: Any) -> None:  # noqa: ANN401 - from click
+def run_(
+    run: Run,
+    /,
+    urls: Sequence[str],
+    group: str,
+    on_rejected: str,
+    keep_sent: timedelta | str | None,
+    listen_http: str,
+    **table: Any,  # noqa: ANN401 - from click
+) -> None:
     """Publish and delete the table's rows until SIGTERM or Ctrl-C.
 
     Each row enters its topic exactly once, and in order per key. Several relays may run, and any may be killed. The URL
@@ -122,7 +155,7 @@ def run_(run: Run, /, urls: Sequence[str], group: str, on_rejected: str, listen_
     with _opened(urls, group, **table) as (database, source), listening(listen_http) as listener:
         default_group = database.ask(lambda dialect: prepare(dialect, source))
         client = run.client(
-            group=group or default_group, checker=database.source, mode="outbox", on_rejected=on_rejected
+            group=group or default_group, checker=database.source, mode="outbox", on_rejected=on_rejected, keep_sent=keep_sent
         )
         with logging_to_stderr(database, "tallymq.relay"):
             run_relay(client, database, source, listener)
@@ -136,21 +169,26 @@ def run_(run: Run, /, urls: Sequence[str], group: str, on_rejected: str, listen_
 )
 @pass_run
 def status(run: Run, /, urls: Sequence[str], limit: int, **table: Any) -> None:  # noqa: ANN401 - from click
-    """Show the backlog, its age and the rows that were set aside.
+    """Show the backlog, its age, the rows that were set aside, and how far kept rows have been sent again.
 
     It covers the source table, and each producer group in tallymq_outbox. It only reads the database.
     """
-    from tallymq._relay.status import backlogs, rejected_rows
+    from tallymq._relay.status import backlogs, kept_groups, rejected_rows
 
     with _opened(urls, **table) as (database, source):
         counted = database.ask(lambda dialect: backlogs(dialect, source))
         rejected = [asdict(each) for each in database.ask(lambda dialect: rejected_rows(dialect, counted, limit))]
+        kept = database.ask(kept_groups)
     items = [asdict(each) for each in counted]
+    kept_items = [asdict(each) for each in kept]
     if run.printer.for_programs:
-        run.printer.one({"backlogs": items, "rejected_rows": rejected}, ())
+        run.printer.one({"backlogs": items, "rejected_rows": rejected, "kept": kept_items}, ())
         return
     run.printer.list(items, _BACKLOG, "No rows wait.")
     run.printer.section(rejected, _REJECTED)
+    run.printer.section(kept_items, _KEPT)
+    for problem in (problem for each in kept for problem in each.problems):
+        run.printer.heading(problem)
 
 
 @relay.command(examples=("tallymq relay retry sqlite:///bank.db", "tallymq relay retry --group bank-a --id 17"))
@@ -183,7 +221,7 @@ def _opened(urls: Sequence[str], group: str = "", **table: Any) -> Iterator[tupl
     from tallymq._relay.database import Database
     from tallymq._relay.table import table_of
 
-    one_url(urls, " The commands are run, status and retry.")
+    one_url(urls, " The commands are run, status, retry and resend.")
     with usage_errors():
         if group:
             check_name(group, "Producer group")

@@ -36,6 +36,7 @@ OPTIONS = (
     "FORWARDING",
     "CREDENTIAL_FILE",
     "INBOX_KEEP",
+    "KEEP_SENT",
     "GUARD",
     "CIRCUIT_BREAKER",
     "FAIL_FAST",

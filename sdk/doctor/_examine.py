@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import datetime
 from functools import partial
 
 from tallymq._base.settings import check_seconds
@@ -15,6 +16,7 @@ from tallymq.doctor import (
     _dead_clients,
     _guard,
     _inbox,
+    _kept_rows,
     _lineage,
     _sequences,
     _server,
@@ -26,7 +28,7 @@ from tallymq.doctor._finding import Finding, Level
 from tallymq.exceptions import TallyError
 
 
-def examine(database: object, *, group: str = "", timeout_s: float = 30.0, advice: bool = False) -> list[Finding]:
+def examine(database: object, *, group: str = "", timeout_s: float = 30.0, advice: bool = False, last_backup: datetime | None = None) -> list[Finding]:
     """Check a database as `tallymq doctor` does. No broker is needed.
 
     Args:
@@ -34,6 +36,7 @@ def examine(database: object, *, group: str = "", timeout_s: float = 30.0, advic
         group: Look only at this producer group's outbox rows, sagas and checks.
         timeout_s: The time for each check. One that cannot finish is a finding.
         advice: Also return findings of the level "advice", after the others. A database that works may have some.
+        last_backup: When the cluster's last backup was taken, to check that the rows of `keep_sent` reach back to it.
 
     Returns:
         The findings, errors first. Empty if all is well.
@@ -49,14 +52,14 @@ def examine(database: object, *, group: str = "", timeout_s: float = 30.0, advic
     # On a thread, because the caller's may run an event loop, as in a notebook.
     thread = DaemonThreads(1, "tallymq-doctor")
     try:
-        examining = examine_async(database, group=group, timeout_s=timeout_s, advice=advice)
+        examining = examine_async(database, group=group, timeout_s=timeout_s, advice=advice, last_backup=last_backup)
         return list(thread.submit(asyncio.run, examining).result())
     finally:
         thread.shutdown(wait=False)
 
 
 async def examine_async(
-    database: object, *, group: str = "", timeout_s: float = 30.0, advice: bool = False
+    database: object, *, group: str = "", timeout_s: float = 30.0, advice: bool = False, last_backup: datetime | None = None
 ) -> list[Finding]:
     """Like `examine`, on the running loop, which an async engine or pool needs.
 
@@ -65,6 +68,7 @@ async def examine_async(
         group: As in `examine`.
         timeout_s: As in `examine`.
         advice: As in `examine`.
+        last_backup: As in `examine`.
 
     Returns:
         The findings, errors first.
@@ -102,7 +106,7 @@ async def examine_async(
             fix = "Correct the other findings, or allow more time, and run it again."
             return [Finding(name, level, f"This check could not finish. {error.message}", fix)]
 
-    for name, check in _checks(group).items():
+    for name, check in _checks(group, last_backup).items():
         findings += await findings_of(name, check)
     sources = _sources.Sources()
     vacuum = _vacuum.Vacuum()
@@ -121,7 +125,7 @@ async def examine_async(
     return sorted(findings, key=lambda each: each.level != "error")
 
 
-def _checks(group: str) -> dict[str, Make[list[Finding]] | None]:
+def _checks(group: str, last_backup: datetime | None) -> dict[str, Make[list[Finding]] | None]:
     """Return the checks that need only one run, by name."""
     return {
         "tables": _tables.tables,
@@ -134,6 +138,7 @@ def _checks(group: str) -> dict[str, Make[list[Finding]] | None]:
         "group": partial(_lineage.other_databases, group=group),
         "stranded": partial(_backlog.stranded, group=group),
         "sagas": partial(_backlog.stuck_sagas, group=group),
+        "kept": partial(_kept_rows.kept, group=group, last_backup=last_backup),
         "sequences": _sequences.behind,
         # It needs a connection as the application has it, not one for steps.
         "guard": None,

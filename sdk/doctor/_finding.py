@@ -21,8 +21,8 @@ class Finding:
     """
 
     check: str
-    """One of tables, keys, grants, exposure, policies, primary, durability, order, group, stranded, sagas, sequences,
-    vacuum and guard. Advice has dead_clients or inbox.
+    """One of tables, keys, grants, exposure, policies, primary, durability, order, group, stranded, sagas, kept,
+    sequences, vacuum and guard. Advice has dead_clients or inbox.
     """
     level: Level
     """An error stops clients or holds up messages now. A warning is a risk, or concerns an optional feature.

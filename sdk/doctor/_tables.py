@@ -16,6 +16,8 @@ from tallymq.exceptions import ConfigurationError
 
 _CORE = frozenset(("tallymq_txn", "tallymq_inbox", "tallymq_turn", "tallymq_outbox", "tallymq_relay"))
 """The other tables serve optional features."""
+_ON_REQUEST = frozenset(("tallymq_sent", "tallymq_keeping"))
+"""Only `keep_sent` needs these, and a client with that option does not start without them."""
 _CATALOG = {
     "postgresql": "SELECT relname::text, (relpersistence = 'p')::int FROM pg_class "
     "WHERE relname IN ({}) AND pg_table_is_visible(oid)",
@@ -43,7 +45,7 @@ def tables(dialect: str) -> Findings:
     """Find tables that are missing, or of a kind that loses commits."""
     present = yield from existing(dialect)
     found = []
-    if missing := [each for each in schema.table_names() if each not in present]:
+    if missing := [each for each in schema.table_names() if each not in present and each not in _ON_REQUEST]:
         problem = f"Tables are missing, or hidden from this role: {', '.join(missing)}."
         fix = f"Run the SQL that `tallymq migrate {dialect}` prints, or Django's migrations, and grant access."
         if dialect == "postgresql":

@@ -1,7 +1,7 @@
 """Finds the messages that are still on their way to a topic: in the sender's outbox, or in the broker but not visible.
 
-A message goes from a relay's table to the outbox, and is then in doubt, delayed, held and visible. Everything is read
-in that order, so a message that moves on meanwhile is seen twice rather than missed.
+A message goes from a relay's table or the kept rows to the outbox, and is then in doubt, delayed, held and visible.
+Everything is read in that order, so a message that moves on meanwhile is seen twice rather than missed.
 """
 
 from collections.abc import AsyncIterator, Generator
@@ -13,16 +13,21 @@ from tallymq._db.background_sql import Make
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_missing_table
 from tallymq._db.visibility import require_unfiltered
+from tallymq._outbox import keeping, kept_rows
+from tallymq._outbox.keeping import NOWHERE, History, Keeping
 from tallymq._pruning.pruning import Call
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import messaging_pb2
 
 MESSAGES = "tallymq_messages"
 
 
-async def outbox_doubt(sender: OwnConnection, topic: str) -> str:
+async def outbox_doubt(call: Call, sender: OwnConnection, topic: str) -> str:
     """Return why the sender's database may still hold a message for the topic, or "" if it holds none."""
     try:
+        if await _awaits_resend(call, sender, topic):
+            return "rows wait in the sender's table tallymq_sent, to be sent again"
         relayed = await _unless_missing(sender, lambda _: source_tables.tables()) or []
         # A table of the user's own may name its topics in any way, so each of its rows counts.
         tables = dict.fromkeys(relayed, "")
@@ -37,6 +42,23 @@ async def outbox_doubt(sender: OwnConnection, topic: str) -> str:
     except ConfigurationError as error:
         return f"the sender's outbox cannot be read ({error.message})"
     return ""
+
+
+async def _awaits_resend(call: Call, sender: OwnConnection, topic: str) -> bool:
+    """Return whether a group has kept rows of the topic, and has yet to put them back for this cluster and epoch."""
+    if not (groups := await sender.run(partial(_groups_with_kept_rows, topic))):
+        return False
+    reply = await call(messaging_pb2.FindDataEndRequest(), messaging_pb2.FindDataEndReply)
+    history = History(reply.cluster, tuple(reply.epochs))
+    return any(each.history != history or each.next_history != NOWHERE for each in groups)
+
+
+def _groups_with_kept_rows(topic: str, dialect: str) -> Generator[Statement, Rows, list[Keeping]]:
+    groups = []
+    for known in (yield from keeping.find_all(dialect)):
+        if topic in (yield from kept_rows.topics(known.producer_group)):
+            groups.append(known)  # noqa: PERF401 - a comprehension cannot yield
+    return groups
 
 
 async def _unless_missing[Result](sender: OwnConnection, make: Make[Result]) -> Result | None:

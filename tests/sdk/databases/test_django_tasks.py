@@ -21,9 +21,11 @@ from tallymq.celery import InboxTask
 from tallymq.celery.options import options_of
 from tallymq.memory import Broker, SimulatedCrash
 from tallymq.types import Repeat
-from tests.support.sdk.adapters import new_sessions_read_only, postgres_bank
+from tests.support.sdk.adapters import new_sessions_read_only, postgres_bank, sqlite_bank
 from tests.support.sdk.django import DjangoBank
 from tests.support.sdk.driver_params import MARIADB, POSTGRES
+from tests.support.sdk.keeping import put_all_back
+from tests.support.sdk.relay import Db
 from tests.support.waiting import WAIT_S, wait_for
 
 pytestmark = [pytest.mark.usefixtures("django_project"), pytest.mark.sample(1, rest="long")]
@@ -124,6 +126,21 @@ def test_a_task_runs_if_and_only_if_its_transaction_commits(shop: Shop) -> None:
     for unknown in (withdrawn.id, "", "\0", "é" * 99):
         with pytest.raises(TaskResultDoesNotExist):
             echo.get_result(unknown)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mode", ["outbox"])
+def test_a_task_whose_kept_row_is_sent_again_runs_once(shop: Shop) -> None:
+    with override_settings(TALLYMQ={**settings.TALLYMQ, "KEEP_SENT": "2d"}):
+        shop.work()
+        result = shop.jobs.echo.enqueue("once")
+        wait_for("the task ran", lambda: shop.advance(0, result) == ["SUCCESSFUL"])
+        assert shop.tally.flush(WAIT_S)
+        put_all_back(Db(sqlite_bank(connections["default"].settings_dict["NAME"])).run, "shop")
+        wait_for("the copy", lambda: len(shop.place.messages(TOPIC)) == 2)
+        shop.advance(0)
+        shop.tally.close()
+    assert shop.jobs.calls == [("once",)]
 
 
 @pytest.mark.parametrize("mode", ["half", "outbox"])

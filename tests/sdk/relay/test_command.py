@@ -121,7 +121,7 @@ def test_status_needs_only_the_outbox_and_creates_no_file(db: Db, bare_cli: Tall
     db.do("DROP TABLE tallymq_rejected")
     assert "tallymq migrate" in bare_cli("relay", db.url).err
     db.do("DROP TABLE tallymq_messages", "DROP TABLE tallymq_intake")
-    assert bare_cli("relay", "status", db.url, "-o", "json").data == {"backlogs": [], "rejected_rows": []}
+    assert bare_cli("relay", "status", db.url, "-o", "json").data == {"backlogs": [], "rejected_rows": [], "kept": []}
     assert bare_cli("relay", "status", f"sqlite:///{tmp_path}/typo.db").code == Exit.USAGE
     assert not (tmp_path / "typo.db").exists()
 
