@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
+import os
 import random
 import socket
+import stat
 from contextlib import AsyncExitStack, asynccontextmanager
 from types import SimpleNamespace
 
@@ -12,6 +14,7 @@ import pytest
 from tallymq import AsyncTally, Tls
 from tallymq._produce import move
 from tallymq._transport import http2, keepalive, light
+from tallymq._transport.channel import MESSAGING, Channels
 from tallymq.proto import messaging_pb2
 from tallymq.service.core.clients.registry import ConnectionFilter
 from tallymq.service.fronts.native.light import connection
@@ -19,6 +22,8 @@ from tallymq.service.fronts.native.light.offers import Offers
 from tallymq.service.fronts.native.produce import ProduceStream
 from tests.service.core.identity.support import Users
 from tests.support.certificates import Authority
+from tests.support.sdk.channels import protocol_of
+from tests.support.sdk.processes import in_forked_child
 from tests.support.service.consuming import visible
 from tests.support.service.running import SECONDS, running
 from tests.support.tcp_proxy import TcpProxy
@@ -203,6 +208,24 @@ async def test_the_light_connection_ends_with_its_grpc_connection_and_returns_wi
         await until(first.is_closing)
         await tally.publish(TOPIC, "second")
         await moved(node)
+
+
+@pytest.mark.needs_fork
+async def test_a_forked_child_drops_the_light_connection(node):
+    channels = Channels(None)
+    channel = channels.of(str(node.node.address))
+    async with channel.stream(MESSAGING + "Produce", messaging_pb2.ProduceReply) as stream:
+        await stream.write(b"")
+        await channel.open_light((await stream.read()).light, lambda: False)
+    (opened,) = protocol_of(channel).light_connections
+
+    def drop_the_socket():
+        channels.abandon()
+        assert not stat.S_ISSOCK(os.fstat(opened.socket.descriptor).st_mode)
+
+    assert in_forked_child(drop_the_socket) == 0
+    channels.close()
+    await until(lambda: not used(node, "light_connections"))
 
 
 async def test_a_key_is_rotated_under_a_light_stream(node, tmp_path):
