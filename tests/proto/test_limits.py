@@ -77,7 +77,7 @@ COUNTS = {
 }  # fmt: skip
 PLACES = {
     "batch number", "check number", "correlation", "CRC32C", "hash", "format version", "index", "lease token", "level",
-    "position", "queue number", "random number", "sequence", "shard number", "term", "token", "topic number",
+    "port", "position", "queue number", "random number", "sequence", "shard number", "term", "token", "topic number",
 }  # fmt: skip
 UNITS = COUNTS | PLACES | {"ms", "Unix ms", "bytes", "offset", "messages/s", "bytes/s", "connections", "overload stage"}
 UNITS |= {"microseconds", "messages/min", "cores", "samples", "percent"}
