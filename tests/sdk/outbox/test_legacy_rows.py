@@ -8,6 +8,7 @@ import pytest
 from tallymq import Tally
 from tallymq._outbox import legacy_rows
 from tallymq._produce.engine import Engine
+from tallymq.databases import schema
 from tallymq.exceptions import refusal_error
 from tests.support.nodes import Cluster
 from tests.support.sdk.banks import Bank, ask
@@ -27,6 +28,12 @@ def name_as(path: object, transactions: list[tuple[str, int]]) -> None:
         connection.executemany("UPDATE tallymq_outbox SET txn_id = ? WHERE row_id = ?", transactions)
 
 
+def mark(path: object, *transactions: str) -> None:
+    """Write the markers that a shipper committed. Without them, a check that comes first would roll back."""
+    with closing(sqlite3.connect(str(path))) as connection, connection:
+        connection.execute(*schema.insert_markers(transactions, 0))
+
+
 @pytest.mark.parametrize("was_confirmed", [False, True])
 def test_the_rows_of_a_dead_shipper_arrive_once_and_before_later_ones(
     cluster: Cluster, topic: str, bank: Bank, was_confirmed: bool
@@ -38,6 +45,7 @@ def test_the_rows_of_a_dead_shipper_arrive_once_and_before_later_ones(
         if was_confirmed:
             halves[0].commit()
     name_as(path, [(half.id, number) for number, half in enumerate(halves, 1)])
+    mark(path, *(half.id for half in halves))
     with Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         wait_for("the outbox empty", lambda: ask(path, LEFT) == [], FOR_EVER_S)
@@ -54,8 +62,7 @@ def test_a_false_already_decided_reply_loses_nothing(
     with Tally(cluster.url, group="bank") as dead:
         half = dead.prepare(topic, 1, key="a")
     name_as(path, [(half.id, 1)])
-    with closing(sqlite3.connect(str(path))) as connection, connection:
-        connection.execute("INSERT INTO tallymq_txn (txn_id, state, created_ms) VALUES (?, 1, 0)", [half.id])
+    mark(path, half.id)
 
     async def forgotten(*_: object) -> None:
         raise refusal_error("HANDLE_EXPIRED")

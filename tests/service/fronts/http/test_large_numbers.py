@@ -24,7 +24,8 @@ SMALL_NAMES = """
     left log_bytes messages messages_per_second missed offset operation prepared priority queue record_bytes
     replay_epoch replayed skipped status stored succeeded term topics unanswered waiting waiting_bytes Topic.id
     groups offsets scanned_count syncs topic_id size_bytes delayed_bytes undated purged_delayed unfinished
-    remaining_bytes unerased_messages state_bytes unread planned_offsets reapplied redriven
+    remaining_bytes unerased_messages state_bytes unread planned_offsets reapplied redriven overtaken
+    dead_letter_bytes outside_queues_bytes
 """
 """Counts, sizes that a machine holds, and values whose range the service limits."""
 
