@@ -39,6 +39,8 @@ type connection struct {
 	heard atomic.Int64
 	// offer is how the latest TLS handshake got its certificate. It is nil once the server has sent any data.
 	offer atomic.Pointer[certificateOffer]
+	// socket is the latest socket. It is set before the first reply.
+	socket atomic.Pointer[observedSocket]
 	// doubted wakes the connection's guard.
 	doubted chan struct{}
 	// isSilent is set while the address answers neither on this connection nor on a new one.
@@ -168,7 +170,10 @@ func (s observedSecurity) ClientHandshake(ctx context.Context, authority string,
 	if err != nil {
 		return nil, nil, err
 	}
-	return observedSocket{socket, s.owner}, info, nil
+	observed := &observedSocket{Conn: socket, owner: s.owner}
+	observed.open, observed.setClosed = context.WithCancel(s.owner.open)
+	s.owner.socket.Store(observed)
+	return observed, info, nil
 }
 
 func (s observedSecurity) Clone() credentials.TransportCredentials {
@@ -178,9 +183,19 @@ func (s observedSecurity) Clone() credentials.TransportCredentials {
 type observedSocket struct {
 	net.Conn
 	owner *connection
+	// open ends when gRPC closes the socket, which it also does once the socket has failed.
+	open      context.Context
+	setClosed context.CancelFunc
+	// lightRetryAt is when a stream of this socket may try the light transport again. It is nil until that has failed.
+	lightRetryAt atomic.Pointer[time.Time]
 }
 
-func (s observedSocket) Read(buffer []byte) (int, error) {
+func (s *observedSocket) Close() error {
+	s.setClosed()
+	return s.Conn.Close()
+}
+
+func (s *observedSocket) Read(buffer []byte) (int, error) {
 	count, err := s.Conn.Read(buffer)
 	if count > 0 {
 		s.owner.heard.Store(int64(time.Since(s.owner.created)))

@@ -33,22 +33,35 @@ type produceStream struct {
 	waiting     map[uint64]chan *pb.ProduceReply
 }
 
+// produceTransport carries a stream: it is a gRPC call, or a light connection.
+type produceTransport interface {
+	Send(*pb.ProduceRequest) error
+	Recv() (*pb.ProduceReply, error)
+}
+
 // streamTo returns the stream to a target, and opens one if necessary. The caller must release it.
 func (p *producer) streamTo(at target) *produceStream {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if s := p.streams[at]; s != nil {
-		s.users++
-		return s
+	s := p.streams[at]
+	if s == nil {
+		s = p.startStream(at, func(ctx context.Context, s *produceStream) error { return p.serveGRPC(ctx, at, s) })
 	}
+	s.users++
+	return s
+}
+
+// startStream makes a new stream that of a target, and serves it in the background. The caller holds p.mu.
+func (p *producer) startStream(at target, serve func(context.Context, *produceStream) error) *produceStream {
 	ctx, cancel := context.WithCancel(p.client.alive)
 	s := &produceStream{
 		requests: make(chan *pb.ProduceRequest), broken: make(chan struct{}),
-		waiting: map[uint64]chan *pb.ProduceReply{}, cancel: cancel, users: 1,
+		waiting: map[uint64]chan *pb.ProduceReply{}, cancel: cancel,
 	}
 	p.streams[at] = s
 	go func() {
-		s.err = statusError(s.serve(ctx, p.broker, at))
+		s.err = statusError(serve(ctx, s))
+		cancel()
 		p.retire(at, s)
 		close(s.broken)
 	}()
@@ -74,9 +87,9 @@ func (p *producer) release(at target, s *produceStream) {
 	}
 }
 
-func (s *produceStream) serve(ctx context.Context, broker *broker, at target) error {
-	defer s.cancel()
-	callCtx, conn, err := broker.dial(ctx, at)
+// serveGRPC serves a stream on gRPC, and returns why it has ended.
+func (p *producer) serveGRPC(ctx context.Context, at target, s *produceStream) error {
+	callCtx, conn, err := p.broker.dial(ctx, at)
 	if err != nil {
 		return err
 	}
@@ -85,6 +98,13 @@ func (s *produceStream) serve(ctx context.Context, broker *broker, at target) er
 	if err != nil {
 		return conn.explain(err)
 	}
+	offered := func(offer *pb.LightOffer) { go p.move(ctx, at, s, conn, offer) }
+	return p.client.renewToken(callCtx, s.carry(ctx, stream, offered))
+}
+
+// carry sends the requests and delivers the replies until the transport fails. If the first reply offers the light
+// transport, it calls offered, unless that is nil.
+func (s *produceStream) carry(ctx context.Context, stream produceTransport, offered func(*pb.LightOffer)) error {
 	go func() {
 		for {
 			select {
@@ -100,10 +120,14 @@ func (s *produceStream) serve(ctx context.Context, broker *broker, at target) er
 	for {
 		reply, err := stream.Recv()
 		if err != nil {
-			return broker.client.renewToken(callCtx, err)
+			return err
 		}
 		if reply.AcceptsPiggyback {
 			s.acceptsPiggyback.Store(true)
+		}
+		if reply.Light != nil && offered != nil {
+			offered(reply.Light)
+			offered = nil
 		}
 		// The piggyback's reply goes first, because its wait ends with the reply to the frame that carried it.
 		if reply.Piggyback != nil {
@@ -130,6 +154,13 @@ func (s *produceStream) deliver(correlation uint64, reply *pb.ProduceReply) {
 		waiter <- reply
 		delete(s.waiting, correlation)
 	}
+}
+
+// isWaiting reports whether any reply is due.
+func (s *produceStream) isWaiting() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.waiting) > 0
 }
 
 // forget ends the wait for the replies to a request.

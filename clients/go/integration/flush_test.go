@@ -188,7 +188,7 @@ func TestFlushWaitsForRollbackOfCancelledPrepare(t *testing.T) {
 			defer cancel()
 			// A stream of frames asks for a token when the first frame is on its way.
 			token := func(context.Context) (string, error) {
-				if !mayStore.Load() && bytes.Contains(debug.Stack(), []byte("produceStream")) {
+				if !mayStore.Load() && bytes.Contains(debug.Stack(), []byte("serveGRPC")) {
 					cancel()
 					return "", errExpected
 				}

@@ -13,6 +13,7 @@ from tests.support.credentials import enable_authorization
 from tests.support.gateways import running_gateways
 from tests.support.hidden import hidden_cluster
 from tests.support.nodes import QUICK_CHECK_SETTINGS, Cluster
+from tests.support.ports import free_port
 from tests.support.servers import MariaDb, MySql
 
 pytestmark = [pytest.mark.needs_go, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
@@ -54,6 +55,15 @@ def databases(postgres, mariadb):
 
 def test_on_one_node_and_most_databases(go_test, databases, tmp_path):
     with Cluster.create(tmp_path, node_count=1, settings=QUICK_CHECK_SETTINGS) as own:
+        own.start()
+        go_test("-test.skip=^TestAlone|^Test/^mysql", own.addresses, **databases)
+
+
+@pytest.mark.soak
+def test_on_grpc_alone(go_test, databases, tmp_path):
+    """In the other tests, streams move to the light transport. A client ignores an offer at another IP address."""
+    settings = {**QUICK_CHECK_SETTINGS, "listen_http": f"127.0.0.2:{free_port()}"}
+    with Cluster.create(tmp_path, node_count=1, settings=settings) as own:
         own.start()
         go_test("-test.skip=^TestAlone|^Test/^mysql", own.addresses, **databases)
 
@@ -111,14 +121,14 @@ def test_a_flush_repeats_a_decision_that_an_outage_has_lost(go_test, postgres, t
         go_test(selection, hidden.proxy.address, TEST_POSTGRES=f"127.0.0.1:{postgres.port}")
 
 
-def test_tls_and_tokens(go_test, tmp_path):
+def test_tls_and_tokens_also_on_the_light_transport(go_test, tmp_path):
     with Cluster.create(tmp_path, operator="operator") as own:
         Authority.open(tmp_path / "certs").issue("stranger", ["127.0.0.1"], days=1)
         own.start()
         own.create_topic("secure", order="key")
         token = enable_authorization(own)
         go_test(
-            "-test.run=^TestAloneSecure$",
+            "-test.run=^TestAloneSecure$|^TestAloneLight",
             own.addresses,
             TEST_TOKEN=token,
             TEST_UNKNOWN_TOKEN=AccessKey.generate().credential,
