@@ -111,9 +111,10 @@ def put_back(dialect: str, selection: Selection, positions: Sequence[Position]) 
 def delete_oldest(group: str, topic: str, before_ms: int, rows_max: int) -> Generator[Statement, Rows, tuple[int, int]]:
     """Delete a topic's oldest rows from before a time. Return their number, and the time of the newest."""
     old = f"SELECT visible_ms, row_id {OF_TOPIC} AND visible_ms < ?"
-    found = yield Statement(f"{old} ORDER BY visible_ms, row_id LIMIT 1 OFFSET {rows_max - 1}", [group, topic, before_ms])
+    values = [group, topic, before_ms]
+    found = yield Statement(f"{old} ORDER BY visible_ms, row_id LIMIT 1 OFFSET {rows_max - 1}", values)
     if not found.rows:
-        found = yield Statement(f"{old} ORDER BY visible_ms DESC, row_id DESC LIMIT 1", [group, topic, before_ms])
+        found = yield Statement(f"{old} ORDER BY visible_ms DESC, row_id DESC LIMIT 1", values)
     if not found.rows:
         return 0, 0
     last = Position(*map(number, found.rows[0]))

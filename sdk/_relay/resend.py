@@ -60,10 +60,12 @@ def plan(dialect: str, group: str, topic: str, since_ms: int) -> Generator[State
     for known in groups:
         name = known.producer_group
         for each in [topic] if topic else (yield from kept_rows.topics(name)):
-            parts.append((yield from _count(Selection(name, each, visible_ms=since_ms, sent_ms=since_ms))))
+            part = yield from _count(Selection(name, each, visible_ms=since_ms, sent_ms=since_ms))
+            if part.rows:
+                parts.append(part)
         if since_ms < known.complete_ms:
             gaps.append(resending.describe_gap(name, since_ms, known.complete_ms))
-    return Plan([each for each in parts if each.rows], gaps)
+    return Plan(parts, gaps)
 
 
 def resend(

@@ -155,7 +155,11 @@ def run_(
     with _opened(urls, group, **table) as (database, source), listening(listen_http) as listener:
         default_group = database.ask(lambda dialect: prepare(dialect, source))
         client = run.client(
-            group=group or default_group, checker=database.source, mode="outbox", on_rejected=on_rejected, keep_sent=keep_sent
+            group=group or default_group,
+            checker=database.source,
+            mode="outbox",
+            on_rejected=on_rejected,
+            keep_sent=keep_sent,
         )
         with logging_to_stderr(database, "tallymq.relay"):
             run_relay(client, database, source, listener)

@@ -26,7 +26,9 @@ _PARTS = (
 _NO_ROWS = "No kept row was sent since then."
 _GRANTS = "Grant SELECT, INSERT, UPDATE and DELETE on tallymq_*."
 _REPEATS = "Receivers without an inbox, or whose inbox is pruned past that time, apply these messages a second time."
-_MAY_BE_OVERTAKEN = "a later message of the same key may have been applied already, and an earlier one would set it back"
+_MAY_BE_OVERTAKEN = (
+    "a later message of the same key may have been applied already, and an earlier one would set it back"
+)
 
 
 @click.command(

@@ -28,7 +28,14 @@ from tallymq.doctor._finding import Finding, Level
 from tallymq.exceptions import TallyError
 
 
-def examine(database: object, *, group: str = "", timeout_s: float = 30.0, advice: bool = False, last_backup: datetime | None = None) -> list[Finding]:
+def examine(
+    database: object,
+    *,
+    group: str = "",
+    timeout_s: float = 30.0,
+    advice: bool = False,
+    last_backup: datetime | None = None,
+) -> list[Finding]:
     """Check a database as `tallymq doctor` does. No broker is needed.
 
     Args:
@@ -59,7 +66,12 @@ def examine(database: object, *, group: str = "", timeout_s: float = 30.0, advic
 
 
 async def examine_async(
-    database: object, *, group: str = "", timeout_s: float = 30.0, advice: bool = False, last_backup: datetime | None = None
+    database: object,
+    *,
+    group: str = "",
+    timeout_s: float = 30.0,
+    advice: bool = False,
+    last_backup: datetime | None = None,
 ) -> list[Finding]:
     """Like `examine`, on the running loop, which an async engine or pool needs.
 

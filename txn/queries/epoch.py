@@ -8,7 +8,6 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import Struct, View
 
-
 STARTS_MAX = 64
 """The most epochs that are remembered."""
 
