@@ -766,8 +766,8 @@ type Shipment struct {
 	Rows []byte `protobuf:"bytes,3,opt,name=rows,proto3" json:"rows,omitempty"`
 	// As in PublishRequest, and all of one topic. [1 to 256 elements]
 	Batches []*Batch `protobuf:"bytes,4,rep,name=batches,proto3" json:"batches,omitempty"`
-	// If set, a cluster in any other epoch rejects the shipment (SHIPMENT_FENCED, definite). A shipper that keeps its rows
-	// thus sends no newer row to a restored cluster before the lost ones. [Unix ms, 0 to 2^63 - 1]
+	// If set, a cluster in any other epoch rejects the shipment (SHIPMENT_FENCED, definite). A shipper that keeps its
+	// rows thus sends no newer row to a restored cluster before the lost ones. [Unix ms, 0 to 2^63 - 1]
 	Epoch         *int64 `protobuf:"varint,5,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
