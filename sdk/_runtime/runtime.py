@@ -57,6 +57,7 @@ from tallymq._runtime.health import (
 )
 from tallymq._runtime.renaming import CheckPostponed, RenameCheck
 from tallymq._runtime.topics import DeclaredTopics
+from tallymq._runtime.unshipped import UnshippedRows
 from tallymq._transactions.checks import CheckFunction, Checks
 from tallymq._transactions.cross_shard import CrossShardPreparer, may_pass_delayed
 from tallymq._transactions.home import Expected, Home
@@ -156,6 +157,9 @@ class Runtime:
             # so the shipper uses that connection.
             background_sql = self._reader if registry.settings.mode == "outbox" else self._background_sql
             self._shipper = Shipper(self.engine, background_sql, self._outbox, self._cleaner)
+        self._unshipped: UnshippedRows | None = None
+        if self._shipper is None and self._background_sql is not None and not registry.by_status:
+            self._unshipped = UnshippedRows(self._background_sql, registry.settings.group)
         self._checks: Checks | None = None
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
@@ -183,6 +187,8 @@ class Runtime:
         if self._shipper is not None:
             self._shipper.start()
             self._topics.ensure_soon()
+        if self._unshipped is not None:
+            self._unshipped.start()
         self._cleaner.start()
         self.open_sessions()
 
@@ -324,6 +330,8 @@ class Runtime:
             parts.append(rejected(rejection.error))
         if self._shipper is not None:
             parts += [self._shipper.left_behind.health(), self._shipper.keeper.health()]
+        if self._unshipped is not None:
+            parts.append(self._unshipped.health())
         return combined([*parts, *(each.health() for each in self._streaks())])
 
     def _streaks(self) -> list[FailureStreak]:
@@ -556,6 +564,8 @@ class Runtime:
         await asyncio.gather(*(puller.close() for puller in self._pullers))
         if self._shipper is not None:
             await self._shipper.close(settle_time())
+        if self._unshipped is not None:
+            await self._unshipped.close()
         await self._topics.close()
         settled_time = settle_time()
         await self.engine.drain(settled_time)

@@ -1,0 +1,60 @@
+"""Notices the outbox rows of a client that has no outbox shipper, as a change back to half messages leaves them."""
+
+import asyncio
+import logging
+from collections.abc import Generator
+
+from tallymq._base.tasks import end_tasks
+from tallymq._db import left_behind
+from tallymq._db.background_sql import BackgroundSql
+from tallymq._db.steps import Rows, Statement
+from tallymq._outbox.other_groups import waiting_rows
+from tallymq.types import Health
+
+log = logging.getLogger("tallymq")
+
+IDLE_S = 600.0
+"""The pause after a look that has found no rows. Most clients never have any, and may lack the table."""
+
+
+class UnshippedRows:
+    """Watches the outbox rows of the client's own producer group. Belongs to the engine's loop."""
+
+    def __init__(self, database: BackgroundSql, group: str) -> None:
+        self._group = group
+        self._left_behind = left_behind.LeftBehind(database, self._look, _describe)
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def start(self) -> None:
+        """Start to look, unless that has begun."""
+        if not self._tasks:
+            self._tasks.append(asyncio.create_task(self._run()))
+
+    async def close(self) -> None:
+        """Stop."""
+        await end_tasks(self._tasks)
+
+    def health(self) -> Health:
+        """Return its part of the client's health, which affects neither probe. Thread-safe."""
+        return self._left_behind.health()
+
+    async def _run(self) -> None:
+        # The first look waits too, so that a short-lived program pays nothing.
+        await asyncio.sleep(left_behind.LOOK_S)
+        while True:
+            try:
+                await self._left_behind.check()
+            except Exception as error:  # noqa: BLE001 - half messages need neither the table nor a right to it
+                log.debug("tallymq_outbox cannot be searched for unshipped rows: %s", type(error).__name__)
+            await asyncio.sleep(left_behind.LOOK_S if self._left_behind.groups else IDLE_S)
+
+    def _look(self, _dialect: str) -> Generator[Statement, Rows, left_behind.Work]:
+        of_all_groups = yield from waiting_rows(own="")
+        return {group: work for group, work in of_all_groups.items() if group == self._group}
+
+
+def _describe(group: str) -> str:
+    return (
+        f"Messages of producer group {group} wait in tallymq_outbox, and nobody is shipping them. This client has no "
+        f"outbox, so its messages overtake them. Run `tallymq relay DATABASE_URL --group {group}` until they are sent."
+    )
