@@ -209,7 +209,8 @@ class _Http2(H2Protocol):
 
     def abandon(self) -> None:
         """In a forked child: drop this process's copies of the sockets."""
-        for each in (self, *self.light_connections):
+        self.socket.abandon()
+        for each in self.light_connections:
             each.socket.abandon()
 
 

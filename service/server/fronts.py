@@ -21,7 +21,7 @@ from tallymq.service.fronts.grpc.server import GrpcFront
 from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.fronts.http.pages import Pages
 from tallymq.service.fronts.native.light.front import LightFront
-from tallymq.service.fronts.native.light.offers import Offers
+from tallymq.service.fronts.native.offers import Offers
 from tallymq.service.fronts.native.services import native_services
 from tallymq.service.fronts.rocketmq.service import rocketmq_service
 from tallymq.service.fronts.simple.service import simple_service

@@ -10,7 +10,7 @@ from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.fronts.grpc.calls import Forwardable, GenericHandler
 from tallymq.service.fronts.grpc.server import GrpcService
 from tallymq.service.fronts.native import admin, messaging
-from tallymq.service.fronts.native.light.offers import Offers
+from tallymq.service.fronts.native.offers import Offers
 
 
 def native_services(settings: ServerSettings, offers: Offers) -> list[GrpcService]:

@@ -18,7 +18,7 @@ from tallymq._transport.channel import MESSAGING, Channels
 from tallymq.proto import messaging_pb2
 from tallymq.service.core.clients.registry import ConnectionFilter
 from tallymq.service.fronts.native.light import connection
-from tallymq.service.fronts.native.light.offers import Offers
+from tallymq.service.fronts.native.offers import Offers
 from tallymq.service.fronts.native.produce import ProduceStream
 from tests.service.core.identity.support import Users
 from tests.support.certificates import Authority

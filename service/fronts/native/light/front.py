@@ -18,8 +18,8 @@ from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.fronts.grpc.calls import check_headers, log
 from tallymq.service.fronts.grpc.intake import Intake
 from tallymq.service.fronts.native.light.connection import LightConnection
-from tallymq.service.fronts.native.light.offers import Offers
 from tallymq.service.fronts.native.messaging import SERVICE, Messaging, calls_max
+from tallymq.service.fronts.native.offers import Offers
 
 LISTED_PROTOCOL = "light"
 """What the list of connections shows."""
