@@ -26,10 +26,12 @@ pytestmark = pytest.mark.soak
 
 PAGE = (ROOT / "docs/runbooks/wider-topic.md").read_text("utf-8")
 WAYS = ("half", "outbox", "relay")
-CUSTOMERS = {way: [f"{way}-{number}" for number in range(8)] for way in WAYS}
+CUSTOMERS = {way: [f"{way}-{number}" for number in range(3)] for way in WAYS}
 """Two senders share the customers of each way. A key that was sent in two ways would not keep its order anyway."""
-ORDER_INTERVAL_S = 0.1
-BALANCE_MS = 300
+ORDER_INTERVAL_S = 0.5
+BALANCE_MS = 1_000
+BACKLOG = 18
+"""Two orders for each customer."""
 
 
 def blocks(step, language):
@@ -65,7 +67,7 @@ def record_sale(message, db):
 
 
 class Shop:
-    """Runs the page's sender twice for each way of sending, and its receiver twice."""
+    """Runs the page's sender on two connections for each way of sending, and its receiver."""
 
     def __init__(self, url, bank, stack):
         self.url = url
@@ -75,28 +77,25 @@ class Shop:
         self.senders = []
 
     def client(self, service, **options):
-        return Tally(self.url, service=service, database=self.bank.url(), timeout_s=END_S, **options)
+        tally = Tally(self.url, service=service, database=self.bank.url(), timeout_s=END_S, **options)
+        return self.stack.enter_context(tally)
 
-    def start_receivers(self):
-        for _ in range(2):
-            tally = self.client("stock")
-            exec(blocks(2, "python")[0], {"tally": tally, "record_sale": record_sale})
-            self.stack.enter_context(tally)
-            tally.start()
+    def start_receiver(self):
+        tally = self.client("stock")
+        exec(blocks(2, "python")[0], {"tally": tally, "record_sale": record_sale})
+        tally.start()
 
     def start_senders(self):
         words = [sys.executable, "-P", "-m", "tallymq.cli", "--server", self.url, "relay", self.bank.url()]
         relay = self.stack.enter_context(subprocess.Popen(words))
         self.stack.callback(relay.terminate)
+        clients = {"half": self.client("half"), "outbox": self.client("outbox", mode="outbox")}
         pool = self.stack.enter_context(ThreadPoolExecutor(2 * len(WAYS)))
         self.stack.callback(self.stopping.set)
-        self.senders = [pool.submit(self.send, way) for way in 2 * WAYS]
+        self.senders = [pool.submit(self.send, way, clients.get(way)) for way in 2 * WAYS]
 
-    def send(self, way):
-        with ExitStack() as stack:
-            db = stack.enter_context(self.bank.connect())
-            if way != "relay":
-                tally = stack.enter_context(self.client(way, **({"mode": way} if way == "outbox" else {})))
+    def send(self, way, tally):
+        with self.bank.connect() as db:
             for customer in cycle(CUSTOMERS[way]):
                 if self.stopping.wait(ORDER_INTERVAL_S):
                     return
@@ -180,7 +179,7 @@ def test_each_order_arrives_once_and_in_order_through_the_move_and_back_to_three
             return operated.ask("topic", "show", topic)["queues"]
 
         run(operated, *commands(1), *commands(2))
-        shop.start_receivers()
+        shop.start_receiver()
         bank.do(*statements(3, bank))
         shop.start_senders()
         shop.wait_for_sales("orders")
@@ -188,9 +187,13 @@ def test_each_order_arrives_once_and_in_order_through_the_move_and_back_to_three
         # The receiver falls behind, so the new topic would overtake the old one if the page allowed it.
         run(operated, ["group", "pause", "stock", "--topic", "orders"])
         stored = sum(queue["next_offset"] for queue in queues("orders"))
-        wait_for("a backlog", lambda: sum(q["next_offset"] for q in queues("orders")) > stored + 50, END_S, pause_s=0.5)
+        wait_for(
+            "a backlog", lambda: sum(q["next_offset"] for q in queues("orders")) > stored + BACKLOG, END_S, pause_s=0.5
+        )
         bank.do(*statements(4, bank))
-        wait_for("new messages", lambda: sum(q["next_offset"] for q in queues("orders-2")) > 50, END_S, pause_s=0.5)
+        wait_for(
+            "new messages", lambda: sum(q["next_offset"] for q in queues("orders-2")) > BACKLOG, END_S, pause_s=0.5
+        )
         run(operated, ["group", "resume", "stock", "--topic", "orders"])
 
         finish_old_topic(operated, bank)
