@@ -5,7 +5,6 @@ import asyncio
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, HalfFrame
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
-from tallymq.service.core.errors import Refused
 from tests.support.service.running import bodies
 
 OPTIONS = ConsumerOptions("readers", "orders", consumer=1)
@@ -14,30 +13,6 @@ OPTIONS = ConsumerOptions("readers", "orders", consumer=1)
 def batches(body):
     record = Record(body=body)
     return [EncodedBatch("orders", RecordBatch(records=[record]).SerializeToString(), [record.ByteSize()])]
-
-
-def outcome_of(submit, *arguments):
-    """Call one of the broker's `submit_*` now. Return a future for its outcome, its Refused, or None if it declines."""
-    outcome = asyncio.get_running_loop().create_future()
-
-    def finish(_):
-        try:
-            found = submitted.result()
-        except Refused as refused:
-            found = refused
-        if not outcome.cancelled():
-            outcome.set_result(found)
-
-    try:
-        submitted = submit(*arguments)
-    except Refused as refused:
-        outcome.set_result(refused)
-        return outcome
-    if submitted is None:
-        outcome.set_result(None)
-    else:
-        submitted.when_done(finish)
-    return outcome
 
 
 class QueueSink:

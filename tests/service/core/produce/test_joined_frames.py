@@ -23,7 +23,7 @@ from tallymq.txn.model.commands import Decide, Decision, Prepare, Publish
 from tallymq.txn.model.types import Identity, TopicOptions
 from tests.support.instant_host import InstantHost, InstantShard
 from tests.support.operations import admin_of
-from tests.support.service.broker import outcome_of
+from tests.support.service.submitting import outcome_of
 from tests.support.waiting import until
 
 NOW_MS = 1_800_000_000_000

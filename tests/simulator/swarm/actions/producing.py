@@ -20,7 +20,7 @@ from tallymq.txn.model.types import Identity, Shipment
 from tests.simulator.swarm.actions.client import ALWAYS, RANKED, Client, action
 from tests.simulator.swarm.ledger import Sent, number_of
 from tests.support.reference_counts import pairs
-from tests.support.service.broker import outcome_of
+from tests.support.service.submitting import outcome_of
 
 GROUP = "bank"
 KEYS = [f"key-{number}" for number in range(6)]
