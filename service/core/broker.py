@@ -19,11 +19,11 @@ from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.dispatch import Dispatcher
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.joiner import Joiner
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations import permissions
 from tallymq.service.core.produce.frames import Decisions, Frames
-from tallymq.service.core.produce.joiner import Joiner
 from tallymq.service.core.produce.pending import Submitted
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.transactions.checks import Checks
