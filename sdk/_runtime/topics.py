@@ -34,9 +34,10 @@ RETRY_S = 30.0
 class DeclaredTopics:
     """Finds or creates the declared topics. Runs on the engine's loop.
 
-    Each topic is looked for only until it is found once, so a topic that is deleted later is not created again.
+    Each topic is looked for only until it is found once, so a topic that is deleted later is not created again. A new
+    epoch of the cluster starts that over, because a backup may be older than the topic.
 
-    Any thread may add to `declared`. `on_found` is awaited once for each topic.
+    Any thread may add to `declared`. `on_found` is awaited whenever a topic has been found.
     """
 
     def __init__(
@@ -49,13 +50,14 @@ class DeclaredTopics:
         self._declared = declared
         self._on_found = on_found
         self._found: dict[str, pb.TopicSettings] = {}
+        self._found_epochs: dict[str, int] = {}
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._task: asyncio.Task[None] | None = None
         self._closed = False
 
     async def ensure(self, topic: str, deadline: float) -> None:
         """Create a topic by `deadline` (loop time), if it is declared and missing. Raises a definite TallyError."""
-        if topic not in self._declared or topic in self._found:
+        if topic not in self._declared or self._is_found(topic):
             return
         await self._look_for(topic, deadline)
         # With an outbox, only log a mismatch: the rows have committed already, and an error would also hold up the rows
@@ -73,13 +75,19 @@ class DeclaredTopics:
 
         This client's outbox rows may be shipped by another client, which may not declare their topics.
         """
-        if len(self._found) < len(self._declared) and not self._closed and (self._task is None or self._task.done()):
+        if not self._has_all() and not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.create_task(self._keep_trying())
 
     async def close(self) -> None:
         """Stop the background work."""
         self._closed = True
         await stop_tasks([self._task] if self._task else [])
+
+    def _is_found(self, topic: str) -> bool:
+        return topic in self._found and self._found_epochs[topic] == self._cluster.routes.epoch
+
+    def _has_all(self) -> bool:
+        return all(map(self._is_found, list(self._declared)))
 
     async def _keep_trying(self) -> None:
         while True:
@@ -88,20 +96,21 @@ class DeclaredTopics:
                     await self.ensure(topic, self._cluster.loop.time() + RETRY_S)
                 except TallyError as error:
                     log.log(logging.INFO if error.retryable else logging.WARNING, "%s", error)
-            if len(self._found) == len(self._declared):
+            if self._has_all():
                 return
             await asyncio.sleep(jitter(RETRY_S))
 
     async def _look_for(self, topic: str, deadline: float) -> None:
         try:
             async with asyncio.timeout_at(deadline), self._locks[topic]:
-                if topic not in self._found:
+                if not self._is_found(topic):
                     request = self._declared[topic]
                     other_shards = await self._shards_of(request.beside, deadline) if request.beside else ()
                     found = await self._find_or_create(request, deadline)
                     if request.beside and not (other_shards and is_beside(found.queue_shards, other_shards)):
                         log.warning("%s", not_beside(request))
                     self._found[topic] = found.settings
+                    self._found_epochs[topic] = self._cluster.routes.epoch
                     await self._on_found(topic)
         except (TimeoutError, OutcomeUnknown) as error:
             # Whatever became of the topic, the caller's message was not sent.
@@ -121,6 +130,9 @@ class DeclaredTopics:
 
     async def _find_or_create(self, request: pb.CreateTopicRequest, deadline: float) -> pb.Topic:
         routes = self._cluster.routes
+        if request.name in self._found:
+            # Its route is from before the restore.
+            routes.forget_topic(request.name)
         # Any node gives a route, also while the metadata has no leader. But a route does not show priorities.
         if not self._cluster.settings.transport.creates_on_lookup and not request.settings.priority:
             with suppress(UnknownTopic):
