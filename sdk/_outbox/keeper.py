@@ -121,14 +121,19 @@ class Keeper:
             self._served = known.history
         return self._standing is Standing.CURRENT
 
+    @property
+    def must_prune(self) -> bool:
+        """Whether a pass of pruning is running or due."""
+        is_due = self._pruned_topic is not None or self._engine.loop.time() >= self._prune_time
+        return self._progress is not None and is_due
+
     async def prune(self) -> bool:
-        """Delete some old rows if that is due, and return whether more are left. An error does not stop shipping."""
-        now = self._engine.loop.time()
-        if self._progress is None or (self._pruned_topic is None and now < self._prune_time):
-            return False
+        """Delete some old rows, and return whether more are left. An error is only recorded, so shipping goes on."""
+        assert self._progress is not None, "`must_prune` holds"
         known = self._progress.known
-        after, self._pruned_topic = self._pruned_topic, None
-        self._prune_time = now + jitter(UPKEEP_S)
+        after = self._pruned_topic
+        self._pruned_topic = None
+        self._prune_time = self._engine.loop.time() + jitter(UPKEEP_S)
         try:
             # A cluster that cannot be reached may be lost, and will then need the oldest rows most.
             if after is None and known.keep_ms and _history_of(await self._find_end(known.history)) != known.history:
@@ -193,7 +198,7 @@ class Keeper:
                 duration_text(found.known.keep_ms),
             )
         if before and before.is_resending and found and not found.is_resending:
-            log.warning("Producer group %s has sent %d kept rows again", self._group, found.known.resend_rows)
+            log.warning("Producer group %s has ended its resend of %d rows", self._group, found.known.resend_rows)
         self._report()
 
     def _read(self, dialect: str) -> Generator[Statement, Rows, Progress | None]:

@@ -330,8 +330,13 @@ class Shipper:
             if not await self.keeper.prepare():
                 await self._lease.release()
                 return False
-            has_more = await self._step(is_woken)
-            return await self.keeper.prune() or has_more
+            if not self.keeper.must_prune:
+                return await self._step(is_woken)
+            # The round gets the connection first. Old rows are then deleted while its shipment waits for the broker.
+            results = await asyncio.gather(self._step(is_woken), self.keeper.prune(), return_exceptions=True)
+            if isinstance(results[0], BaseException):
+                raise results[0]
+            return any(results)
         except Exception:
             # Release the lease, because another shipper may fare better.
             with contextlib.suppress(Exception):

@@ -143,7 +143,7 @@ def test_after_a_kill_half_way_and_a_second_restore_no_row_is_missing(lost, clus
 
 
 @pytest.mark.long
-def test_until_the_resend_reconcile_waits_and_after_it_a_gap_is_named(lost, cluster, db, bare_cli, caplog):
+def test_until_the_resend_reconcile_waits_and_after_it_a_gap_is_named(lost, cluster, db, backups, bare_cli, caplog):
     with Tally(cluster.url) as tally, pytest.MonkeyPatch.context() as patch:
         patch.setattr("tallymq.admin._reconcile.comparing.SETTLE_S", 0)
         tally.admin.create_group("readers", topic="transfers")
@@ -160,6 +160,7 @@ def test_until_the_resend_reconcile_waits_and_after_it_a_gap_is_named(lost, clus
     (kept,) = json.loads(bare_cli("relay", "status", db.url, "-o", "json").out)["kept"]
     assert (kept["resend_rows"], kept["resend_waiting"]) == (3, 0)
     assert kept["gap_from"] < kept["gap_until"]
+    assert "A restore would lose" in bare_cli("doctor", db.url, "--backups", str(backups)).out
 
 
 @pytest.mark.long

@@ -1,0 +1,127 @@
+"""What `keep_sent` costs the outbox shipper: `python -m benchmarks.keeping [--kept ROWS] [--databases NAME...]`.
+
+Rounds with and without the option take turns. Each drains a backlog into three nodes. The target is 0.85 of the rate.
+"""
+
+import argparse
+import contextlib
+import statistics
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tallymq import Tally
+from tallymq._base.records import numbered, outgoing
+from tallymq._db.steps import Plain, Statement, begin, now_ms
+from tallymq._outbox import rows as outbox
+from tallymq._outbox.reading import ROWS_MAX
+from tests.support.nodes import Cluster
+from tests.support.sdk.adapters import mariadb_bank, postgres_bank, sqlite_bank
+from tests.support.sdk.relay import Db
+from tests.support.servers import MariaDb, Postgres
+from tests.support.waiting import wait_for
+
+DATABASES = ("postgresql", "mysql", "sqlite")
+TOPIC = "transfers"
+KEYS = 10_000
+DAY_MS = 86_400_000
+COPIED_ROWS_MAX = 250_000
+WAIT_S = 3_600
+_MESSAGE = "producer_group, topic, key_hash, delivery_time_ms, message_key, record"
+
+
+@contextlib.contextmanager
+def database(name: str, folder: Path) -> Iterator[Db]:
+    with contextlib.ExitStack() as stack:
+        if name == "sqlite":
+            bank = sqlite_bank(folder / "bank.db")
+            bank.ask("PRAGMA journal_mode = WAL")
+        elif name == "postgresql":
+            bank = postgres_bank(stack.enter_context(Postgres()))
+        else:
+            bank = mariadb_bank(stack.enter_context(MariaDb()))
+        bank.prepare()
+        yield Db(bank)
+
+
+def backlog(dialect: str, group: str, count: int) -> Plain:
+    bodies = ({"to": number % KEYS, "number": number} for number in range(count))
+    messages = [numbered(outgoing(TOPIC, body, key=str(body["to"]))) for body in bodies]
+    yield from begin(dialect)
+    yield from outbox.defer(group, messages)
+    yield Statement("COMMIT")
+
+
+def drain(cluster: Cluster, db: Db, count: int, keep_sent: str | None) -> float:
+    """Return the rows that a shipper sends each second, from its first shipment on."""
+    group = "keeping" if keep_sent else "plain"
+    db.run(backlog(db.dialect, group, count))
+    with Tally(cluster.url) as operator:
+        before = operator.admin.describe_topic(TOPIC).messages
+    with Tally(cluster.url, group=group, database=db.url, mode="outbox", keep_sent=keep_sent) as tally:
+
+        def stored() -> int:
+            return tally.admin.describe_topic(TOPIC).messages - before
+
+        tally.start()
+        first = wait_for("the first shipment", stored, WAIT_S, pause_s=0.02)
+        began = time.monotonic()
+        wait_for("the last shipment", lambda: stored() >= count, WAIT_S, pause_s=0.05)
+        return (count - first) / (time.monotonic() - began)
+
+
+def copy_kept(db: Db, count: int, age_ms: int) -> None:
+    """Add copies of `count` kept rows, as if they had been shipped so long ago."""
+    shipped_ms = f"{now_ms() - age_ms} + (number - number % {ROWS_MAX}) / {ROWS_MAX}"
+    db.do(
+        f"INSERT INTO tallymq_sent (sent_ms, visible_ms, row_id, {_MESSAGE}) "
+        f"SELECT {shipped_ms}, {shipped_ms}, number, {_MESSAGE} "
+        f"FROM (SELECT ROW_NUMBER() OVER () AS number, copied.* FROM (SELECT * FROM tallymq_sent LIMIT {count}) "
+        "AS copied) AS numbered"
+    )
+
+
+def fill_kept(db: Db, count: int) -> None:
+    """Copy the kept rows to yesterday until there are `count`."""
+    present = db.count("tallymq_sent")
+    while present < count:
+        wanted = min(present, count - present, COPIED_ROWS_MAX)
+        copy_kept(db, wanted, DAY_MS)
+        present += wanted
+
+
+def measure(cluster: Cluster, db: Db, options: argparse.Namespace) -> None:
+    drain(cluster, db, options.rows, "2d")
+    fill_kept(db, options.kept)
+    rates: dict[str, list[float]] = {"without": [], "keeping": [], "keeping and pruning": []}
+    for _ in range(options.rounds):
+        rates["without"].append(drain(cluster, db, options.rows, None))
+        rates["keeping"].append(drain(cluster, db, options.rows, "2d"))
+        # In a steady state, as many rows expire as are shipped.
+        copy_kept(db, options.rows, 3 * DAY_MS)
+        rates["keeping and pruning"].append(drain(cluster, db, options.rows, "2d"))
+    for name, found in rates.items():
+        share = statistics.median(rate / plain for rate, plain in zip(found, rates["without"], strict=True))
+        print(f"| {db.dialect} | {name} | {statistics.median(found):,.0f} | {share:.2f} |", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rows", type=int, default=200_000, help="the backlog of a round")
+    parser.add_argument("--kept", type=int, default=0, help="how many rows are kept before the rounds")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--databases", nargs="+", choices=DATABASES, default=DATABASES)
+    options = parser.parse_args()
+    print("| database | shipper | rows/s | share |\n| --- | --- | --- | --- |")
+    with TemporaryDirectory() as folder, Cluster.create(Path(folder, "cluster"), node_count=options.nodes) as cluster:
+        cluster.start()
+        cluster.create_topic(TOPIC, order="key")
+        for name in options.databases:
+            with database(name, Path(folder)) as db:
+                measure(cluster, db, options)
+
+
+if __name__ == "__main__":
+    main()
