@@ -59,7 +59,7 @@ def stake_on(view: View, group: str, topic: TopicInfo, queue: int, now_ms: int) 
         unread=unread,
         dead_letters=position.dead_letters,
         leased=position.leased if is_busy else 0,
-        is_claimed=departures.is_claimed(view, group, topic.topic_id, queue, now_ms),
+        is_claimed=departures.is_reserved(view, group, topic.topic_id, queue, now_ms),
         queue=queue,
         watermark=position.floor_offset,
         in_flight=position.leased + position.waiting + position.behind,

@@ -222,7 +222,7 @@ class HostMembers:
         tls, now_s = self._settings.tls, self._loop.time()
         if tls is not None and tls.signs_clients and not greeting.is_certified:
             return False
-        if self._claim_is_refuted(greeting):
+        if self._is_greeting_refuted(greeting):
             return False
         if not self._was_added_later(greeting) or self.is_removed or len(self._newcomers) >= NEWCOMERS_MAX:
             return False
@@ -284,7 +284,7 @@ class HostMembers:
             LOG.error("could not record that this node is fenced: %s", error)
         self._ended(explain_fenced(folder, self._settings.node, peer))
 
-    def _claim_is_refuted(self, greeting: Greeting) -> bool:
+    def _is_greeting_refuted(self, greeting: Greeting) -> bool:
         """Return whether the metadata leader's commit index rules out the entry by which the peer says it joined."""
         shard = self._shards.get(METADATA_SHARD)
         if shard is None or not shard.leader:

@@ -201,7 +201,7 @@ class Progress:
         """Make another snapshot due at time `retry_ms`."""
         self._snapshot_due_ms = retry_ms
 
-    def claim_snapshot(self, now_ms: int) -> bool:
+    def try_start_snapshot(self, now_ms: int) -> bool:
         """Return True once for each snapshot that has become due."""
         if not self.awaits_snapshot or self._snapshot_due_ms is None or now_ms < self._snapshot_due_ms:
             return False

@@ -766,7 +766,7 @@ class Raft(SyncObjAdapter):
             self.transfer.finish(ChangeRejection.NOT_IN_TIME)
             # Wake the configuration changes that were waiting for the transfer.
             self.callbacks.on_configuration(self.history.latest)
-        elif self.transfer.claim_timeout_now(now_ms, is_drained=is_drained, is_disk_bad=is_disk_bad):
+        elif self.transfer.try_timeout_now(now_ms, is_drained=is_drained, is_disk_bad=is_disk_bad):
             self.outbox.post(self.transfer.target, TimeoutNow(self.term))
 
     def _is_far_from_ready(self) -> bool:

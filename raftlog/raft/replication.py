@@ -305,7 +305,7 @@ class Replicator:
         # Send no snapshot to a silent follower. Its replica may have stopped, and the snapshot would pin segments and
         # never complete.
         is_active = now_ms - progress.last_contact_ms <= self._settings.election_ms_max
-        if not is_active or not progress.claim_snapshot(now_ms):
+        if not is_active or not progress.try_start_snapshot(now_ms):
             return
         if progress.unreadable_index:
             # A peer that lacked the entry, or was unreachable, may be able to supply it by now.

@@ -80,7 +80,7 @@ class LeadershipTransfer:
         """Return whether the target was removed or the transfer timed out."""
         return self.target not in self._tracker.progress or now_ms >= self._deadline_ms
 
-    def claim_timeout_now(self, now_ms: int, *, is_drained: bool, is_disk_bad: bool) -> bool:
+    def try_timeout_now(self, now_ms: int, *, is_drained: bool, is_disk_bad: bool) -> bool:
         """Return whether to send TimeoutNow. It is repeated once per heartbeat interval, because messages get lost.
 
         Args:

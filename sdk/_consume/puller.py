@@ -45,7 +45,7 @@ class PullSpec:
 
 
 class Hold:
-    """The program's claim on a message. Dropping it unsettled fails the attempt. Thread-safe."""
+    """The program's handle on a message. Dropping it unsettled fails the attempt. Thread-safe."""
 
     __slots__ = ("_puller", "_work", "is_suspect")
 

@@ -66,7 +66,7 @@ class Keeper:
         self._progress: Progress | None = None
         """The result of the last look. None if the group has no row."""
         self._must_look = engine.settings.mode == "outbox"
-        """Whether the next step looks. While the group has no row, only the start and a claim cause a look."""
+        """Whether the next step looks. While the group has no row, only the start and an acquisition cause a look."""
         self._served = NOWHERE
         """The last history under which this shipper could ship."""
         self._routed_epoch = 0
@@ -91,13 +91,13 @@ class Keeper:
         if self._progress is not None or self._must_look:
             self._standing = Standing.DOUBTED
 
-    def admits(self, claimed: Keeping | None) -> bool:
-        """Return whether the shipper may work under a claim that has read this row. If not, call `prepare` again."""
-        if claimed is None:
+    def admits(self, acquired: Keeping | None) -> bool:
+        """Return whether the shipper may use a lease that was acquired with this row. If not, call `prepare` again."""
+        if acquired is None:
             return True
-        if self._progress is None or claimed.resend_ms != self._progress.known.resend_ms:
+        if self._progress is None or acquired.resend_ms != self._progress.known.resend_ms:
             self._must_look = True
-        if not self._seems_current(claimed):
+        if not self._seems_current(acquired):
             self._standing = Standing.DOUBTED
         return self._standing is Standing.CURRENT
 

@@ -1,7 +1,7 @@
 """A producer group's row in `tallymq_keeping`: how long the group keeps shipped rows, and which cluster got them.
 
 The setting is in the database so that every shipper of the group follows it, whichever process has `keep_sent`. A
-shipper reads the row when it claims the lease. So whoever changes what shippers must do also supersedes the shipper
+shipper reads the row when it acquires the lease. So whoever changes what shippers must do also supersedes the shipper
 that is at work: see `leases.supersede`.
 """
 

@@ -15,33 +15,33 @@ from tallymq._produce.engine import Engine
 
 
 class LeaseState(enum.Enum):
-    """What a shipper knows of the lease. `claim` leads from UNCLAIMED to the next three, and `release` leads back."""
+    """What a shipper knows of the lease. `acquire` leads from RELEASED to the next three, and `release` leads back."""
 
-    UNCLAIMED = enum.auto()
-    """The shipper ships no rows. The database may still name it as the owner, until a claim finds nothing to do."""
+    RELEASED = enum.auto()
+    """The shipper ships no rows. The database may name it as the owner until `acquire` finds nothing to do."""
     HELD_ELSEWHERE = enum.auto()
-    """The last claim found work, and another shipper's lease."""
+    """The last acquisition found work, and another shipper's lease."""
     UNLOCKING = enum.auto()
-    """The last claim inherited a locked lease, with nothing to ship. Its tenure exists only to be released."""
+    """The last acquisition inherited a locked lease, with nothing to ship. Its tenure exists only to be released."""
     PUBLISHING = enum.auto()
     """The tenure has the fencing token of the last round that committed. The lease is locked, and is renewed."""
     ADVANCING = enum.auto()
     """A further round of the tenure runs, and only its success leads back to PUBLISHING.
 
     The lease is renewed, but there is no tenure. If the round fails, the current fencing token is unknown, so `release`
-    leaves the lease locked, and the next claim takes the topics over.
+    leaves the lease locked, and the next acquisition takes the topics over.
     """
 
 
 class Leaseholder:
-    """Claims, renews and releases the lease of a producer group. Runs on the engine's loop."""
+    """Acquires, renews and releases the lease of a producer group. Runs on the engine's loop."""
 
     def __init__(self, engine: Engine, background_sql: BackgroundSql, group: str) -> None:
         self._engine = engine
         self._background_sql = background_sql
         self._group = group
         self._owner = secrets.token_hex(16)
-        self.state = LeaseState.UNCLAIMED
+        self.state = LeaseState.RELEASED
         self.tenure: Tenure | None = None
         """Set in PUBLISHING and UNLOCKING, and in no other state."""
         self._renewing: asyncio.Task[None] | None = None
@@ -53,14 +53,14 @@ class Leaseholder:
         return self.tenure is not None and self.tenure.has_work
 
     def may_advance(self, skipped: frozenset[str]) -> bool:
-        """Return whether there is a tenure that can go on. A topic that its claim has left out needs a new claim."""
+        """Return whether there is a tenure that can go on. A topic that it has left out needs a new tenure."""
         return self.tenure is not None and not self.tenure.must_end and self.tenure.skipped <= skipped
 
-    async def claim(self, skipped: frozenset[str], holding: frozenset[str]) -> Round | None:
-        """Try to take the lease, and return the result of `leases.claim`. After an error the state is UNCLAIMED."""
-        assert self.state is LeaseState.UNCLAIMED
+    async def acquire(self, skipped: frozenset[str], holding: frozenset[str]) -> Round | None:
+        """Try to take the lease, and return the result of `leases.acquire`. After an error the state is RELEASED."""
+        assert self.state is LeaseState.RELEASED
         found = await self._background_sql.run_in_time(
-            lambda dialect: leases.claim(dialect, self._group, self._owner, skipped, holding)
+            lambda dialect: leases.acquire(dialect, self._group, self._owner, skipped, holding)
         )
         if found is None:
             return None
@@ -90,11 +90,11 @@ class Leaseholder:
         return tenure.round
 
     async def release(self) -> None:
-        """End the tenure, if there is one. The state is UNCLAIMED afterwards, even if the database fails."""
+        """End the tenure, if there is one. The state is RELEASED afterwards, even if the database fails."""
         if self._renewing is not None:
             self._renewing.cancel()
         tenure = self.tenure
-        self.state = LeaseState.UNCLAIMED
+        self.state = LeaseState.RELEASED
         self.tenure = None
         self._renewing = None
         if tenure is not None:

@@ -7,7 +7,7 @@ both the deletion and the rows.
 
 A group has two rows in `tallymq_relay`:
     - The lease row, under the group's name. Its token is LOCKED for as long as any waiting row may already have been
-      published. Otherwise each claim raises it, which fences a shipper that sends half messages (see `legacy_rows`).
+      published. Otherwise `acquire` raises it, which fences a shipper that sends half messages (see `legacy_rows`).
     - The source row, under a name that no group can have. The source is this outbox as the shards know it. The row's
       token is the fencing token for publishes, and its `until_ms` holds the source's id. Half of that id is random, and
       half is a hash of the database, so that a copy of the database does not overwrite what shards remember of the
@@ -56,13 +56,13 @@ class Round:
     topics: Mapping[str, Collection[str]] = field(default_factory=dict)
     """The topics of each shipped transaction."""
     source: bytes = b""
-    """The source id under which to publish the rows. Empty if the claim has not locked the lease."""
+    """The source id under which to publish the rows. Empty if the acquisition has not locked the lease."""
     unfenced: frozenset[str] = frozenset()
     """The topics whose waiting rows an earlier shipper may have published. Each must be taken over with `Tenure.fence`
     before its rows are shipped.
     """
     keeping: Keeping | None = None
-    """The group's row in `tallymq_keeping` at the claim, if the group keeps the rows that it ships."""
+    """The group's row in `tallymq_keeping` at the acquisition, if the group keeps the rows that it ships."""
 
 
 @dataclass(slots=True)
@@ -84,7 +84,7 @@ HELD_ELSEWHERE = Round("", "", 0)
 """The result when another shipper holds the lease. If that shipper is dead, its lease expires after LEASE_MS."""
 
 
-def claim(
+def acquire(
     dialect: str,
     group: str,
     owner: str,
@@ -208,13 +208,13 @@ def _follow_token(group: str, former: int, token: int) -> Plain:
     yield Statement(sql, [token, group, former])
 
 
-def _with_keeping(dialect: str, claimed: Round) -> Generator[Statement, Rows, Round]:
-    """Read whether the group keeps its rows. The source row is locked, so a later change supersedes this claim."""
-    known = yield from keeping.find(dialect, claimed.group)
+def _with_keeping(dialect: str, acquired: Round) -> Generator[Statement, Rows, Round]:
+    """Read whether the group keeps its rows. The source row is locked, so a later change supersedes this shipper."""
+    known = yield from keeping.find(dialect, acquired.group)
     if known is None or not known.keep_ms:
-        return claimed
-    yield from _follow_token(claimed.group, claimed.token - 1, claimed.token)
-    return replace(claimed, keeping=known)
+        return acquired
+    yield from _follow_token(acquired.group, acquired.token - 1, acquired.token)
+    return replace(acquired, keeping=known)
 
 
 def _raise_token(held: Round, token: int) -> Generator[Statement, Rows, bool]:
@@ -229,7 +229,7 @@ def _finish(
     """Begin a round, and delete or keep the published rows. Return its token, or roll back and return 0."""
     yield from begin_watched(dialect)
     if is_last:
-        # Lock the lease row before the source row, in the same order as `claim`.
+        # Lock the lease row before the source row, in the same order as `acquire`.
         yield Statement("UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = ?", [last.group])
     token = max(last.token + 1, published.token_min)
     if not (yield from _raise_token(last, token)):
@@ -272,12 +272,14 @@ def _take(
     return (number(found[0][1]), number(found[0][2])) if text(found[0][0]).strip() == owner else None
 
 
-def _take_source(dialect: str, claimed: Round) -> Generator[Statement, Rows, Round]:
-    name = _source_row(claimed.group)
+def _take_source(dialect: str, acquired: Round) -> Generator[Statement, Rows, Round]:
+    name = _source_row(acquired.group)
     sql = "UPDATE tallymq_relay SET owner = ?, token = token + 1 WHERE producer_group = ?"
-    taken = yield from _take(dialect, Statement(sql, [claimed.owner, name]), name, claimed.owner, secrets.randbits(63))
+    taken = yield from _take(
+        dialect, Statement(sql, [acquired.owner, name]), name, acquired.owner, secrets.randbits(63)
+    )
     assert taken is not None, "the update has no condition"
-    return replace(claimed, token=taken[0], source=taken[1].to_bytes(8) + xxhash.xxh64_digest(name.encode()))
+    return replace(acquired, token=taken[0], source=taken[1].to_bytes(8) + xxhash.xxh64_digest(name.encode()))
 
 
 def _with_own_id(dialect: str, held: Round) -> Generator[Statement, Rows, Round]:

@@ -75,8 +75,8 @@ class Schedule:
         """Adapt LINGERING to the result of a tenure's round that no wake-up has caused."""
         self._poll_s = LINGER_POLL_S if has_rows else min(LINGER_POLL_S_MAX, 1.1 * self._poll_s)
 
-    def note_claim(self, *, is_idle: bool) -> None:
-        """Adapt IDLE to the result of a claim."""
+    def note_acquisition(self, *, is_idle: bool) -> None:
+        """Adapt IDLE to the result of an acquisition."""
         self._idle_s = min(IDLE_S_MAX, max(PAUSE_S, 2 * self._idle_s)) if is_idle else 0.0
 
     def note_shipment(self, now_s: float, rows: int, cpu_s: float) -> None:

@@ -376,7 +376,7 @@ class Shipper:
         return False
 
     async def _next_round(self, skipped: frozenset[str], is_woken: bool) -> Round | None:
-        """Continue the tenure while there are rows or the shipper lingers. Otherwise claim the lease anew."""
+        """Continue the tenure while there are rows or the shipper lingers. Otherwise acquire the lease anew."""
         lease = self._lease
         lingers = self._linger_s > 0 and self._engine.loop.time() < self._schedule.linger_until
         if lease.may_advance(skipped) and (lease.has_work or lingers):
@@ -386,8 +386,8 @@ class Shipper:
                     self._schedule.note_poll(has_rows=bool(found.rows))
                 return found
         await lease.release()
-        found = await lease.claim(skipped, self._holding)
-        self._schedule.note_claim(is_idle=found is None and not self._is_primary)
+        found = await lease.acquire(skipped, self._holding)
+        self._schedule.note_acquisition(is_idle=found is None and not self._is_primary)
         if lease.state is LeaseState.UNLOCKING:
             await lease.release()
         return found

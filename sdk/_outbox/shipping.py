@@ -51,15 +51,15 @@ class Failure(NamedTuple):
 
 
 class Tenure:
-    """One shipper's shipments, from its claim of the lease to the release. `round` is its latest round."""
+    """One shipper's shipments, from its acquisition of the lease to the release. `round` is its latest round."""
 
-    def __init__(self, engine: Engine, claimed: Round, skipped: frozenset[str]) -> None:
+    def __init__(self, engine: Engine, acquired: Round, skipped: frozenset[str]) -> None:
         self._engine = engine
         self._in_doubt = 0
         """The number of frames whose outcome is unknown."""
-        self.round = claimed
+        self.round = acquired
         self.skipped = skipped
-        """The topics that the claim left out. Only another claim finds their unconfirmed half messages."""
+        """The topics that the acquisition left out. Only another acquisition finds their unconfirmed half messages."""
         self._published = Published()
         self._has_blocked_rows = False
 

@@ -10,8 +10,8 @@ A message takes this path. Start with `engine`.
 - `dispatch` sends a frame to its shard's leader and retries it, over the `connection` to that node. `move` takes
   that connection from gRPC to the light transport.
 - `answers` gives each caller its part of the reply.
-- `claims` keeps checks away from the half messages that this process will decide, and `late_rollback` rolls them back
-  after the client has closed.
+- `ownership` keeps checks away from the half messages that this process will decide, and `late_rollback` rolls them
+  back after the client has closed.
 - `undecided` follows the decisions that no caller waits for, so that a flush can. `lookup` asks the broker about one
   transaction.
 """

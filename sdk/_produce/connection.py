@@ -189,8 +189,8 @@ class ProduceLink:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _write(self, stream: OpenStream[messaging_pb2.ProduceReply]) -> None:
-        # No frame is kept in a local variable here: it would keep the claims of its callers alive for as long as this
-        # task waits.
+        # No frame is kept in a local variable here: it would keep the ownerships of its callers alive for as long as
+        # this task waits.
         while True:
             while self._outgoing and self._has_room():
                 if request := self._take_request():

@@ -29,10 +29,10 @@ from tallymq._produce.batcher import (
     encode_messages,
 )
 from tallymq._produce.circuit_breaker import CircuitBreaker
-from tallymq._produce.claims import Claim, Claimed, Claims
 from tallymq._produce.dispatch import RESIZED, Dispatcher, close_error
 from tallymq._produce.keyless import KeylessQueues
 from tallymq._produce.linger import DecisionLinger
+from tallymq._produce.ownership import OwnedIds, Ownership, Ownerships
 from tallymq._produce.sequences import Shuffle
 from tallymq._produce.undecided import Undecided
 from tallymq._transport.access import ClusterAccess
@@ -62,7 +62,7 @@ class Engine:
         self.instance = _new_instance()
         self.open_ids: set[str] = set()
         """The ids of the outbox shipper's half messages whose database transaction has not ended."""
-        self.claims = Claims()
+        self.ownerships = Ownerships()
         self.undecided = Undecided(cluster, lambda handle, commit: self.decide_soon([handle], commit=commit))
         self._breaker = CircuitBreaker(cluster) if self.settings.circuit_breaker else None
         self.on_new_instance: Callable[[], None] = lambda: None
@@ -104,18 +104,18 @@ class Engine:
             raise
         return receipt
 
-    async def prepare(self, outgoing: Outgoing, deadline: float, claim: Claim | None = None) -> HalfHandle:
+    async def prepare(self, outgoing: Outgoing, deadline: float, ownership: Ownership | None = None) -> HalfHandle:
         """Store a half message by `deadline` (loop time). Raises TallyError.
 
-        The transaction counts as open from before it is sent. It stays open while `claim` is held or, without a claim,
+        The transaction counts as open from before it is sent. It stays open while `ownership` lasts or, without one,
         until the caller removes its id from `open_ids`.
         """
-        handle: HalfHandle = await self._store("prepare", outgoing, deadline, self.open_ids_for(claim))
+        handle: HalfHandle = await self._store("prepare", outgoing, deadline, self.open_ids_for(ownership))
         return handle
 
-    def open_ids_for(self, claim: Claim | None) -> OpenIds:
+    def open_ids_for(self, ownership: Ownership | None) -> OpenIds:
         """Return where a transaction is recorded as open."""
-        return self.open_ids if claim is None else Claimed(self.claims, claim)
+        return self.open_ids if ownership is None else OwnedIds(self.ownerships, ownership)
 
     def would_queue(self, kind: Kind, outgoing: Outgoing) -> bool:
         """Return whether a message would only queue behind a frame that is in flight. Thread-safe.
@@ -139,12 +139,12 @@ class Engine:
 
     def is_open(self, identity: str) -> bool:
         """Return whether this process has yet to decide the transaction."""
-        return identity in self.open_ids or identity in self.claims
+        return identity in self.open_ids or identity in self.ownerships
 
     async def decide(self, handle: HalfHandle, commit: bool, timeout_s: float) -> None:
         """Commit or roll back. Raises AlreadyDecided if it was decided the other way, and other TallyErrors."""
         # Keep the future out of a local variable. It would form a reference cycle with its exception, and so keep the
-        # caller's claim alive.
+        # caller's ownership alive.
         await self._decide_now(self._decision(handle, commit, self.loop.time() + timeout_s))
 
     def _decide_now(self, item: Item) -> asyncio.Future[None]:
@@ -217,7 +217,7 @@ class Engine:
                     self._abandon(item)
             raise
         finally:
-            # A frame that outlives this call must not keep the claim alive.
+            # A frame that outlives this call must not keep the ownership alive.
             item.open_ids = None
             self._held_items -= 1
             self._held_bytes -= size

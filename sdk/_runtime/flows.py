@@ -17,7 +17,7 @@ from tallymq._base import tracing
 from tallymq._base.flows import Flow, Request
 from tallymq._base.records import Outgoing
 from tallymq._produce.batcher import HalfHandle
-from tallymq._produce.claims import Claim
+from tallymq._produce.ownership import Ownership
 from tallymq._runtime.runtime import Runtime
 from tallymq.exceptions import ClosedError, TallyError
 from tallymq.types import Receipt
@@ -96,15 +96,15 @@ def publish(message: Outgoing, timeout_s: float) -> Flow[Receipt]:
 
 
 @tracing.flow("prepare")
-def prepare(message: Outgoing, timeout_s: float, claim: Claim) -> Flow[HalfHandle]:
-    """Store a half message that the caller will decide. No check decides it while `claim` is held."""
+def prepare(message: Outgoing, timeout_s: float, ownership: Ownership) -> Flow[HalfHandle]:
+    """Store a half message that the caller will decide. No check decides it while `ownership` lasts."""
     try:
         handle: HalfHandle = yield EngineCall(
-            lambda runtime: runtime.engine.with_breaker(partial(runtime.prepare_claimed, message, timeout_s, claim)),
+            lambda runtime: runtime.engine.with_breaker(partial(runtime.prepare_owned, message, timeout_s, ownership)),
             can_wait=lambda runtime: runtime.engine.would_queue("prepare", message),
         )
     except BaseException:
-        claim.is_released = True
+        ownership.is_released = True
         raise
     return handle
 

@@ -10,7 +10,7 @@ from tallymq._base.settings import Settings
 from tallymq._db.guard import Guard, repeats
 from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
-from tallymq._produce.claims import Claim
+from tallymq._produce.ownership import Ownership
 from tallymq._runtime.flows import decide
 from tallymq._runtime.open_transactions import OpenTransactions
 from tallymq._runtime.sending import UnitOfWork, begin, end
@@ -135,10 +135,10 @@ class BaseTransaction(Forkable):
 class BaseHalf(Forkable):
     """A half message: on stable storage of a majority, but invisible until it is committed."""
 
-    def __init__(self, handle: HalfHandle, claim: Claim) -> None:
+    def __init__(self, handle: HalfHandle, ownership: Ownership) -> None:
         super().__init__()
         self._handle = handle
-        self._claim: Claim | None = claim
+        self._ownership: Ownership | None = ownership
 
     @property
     def id(self) -> str:
@@ -146,11 +146,11 @@ class BaseHalf(Forkable):
         return self._handle.id
 
     def _decide(self, commit: bool, timeout_s: float) -> Flow[None]:
-        """Send a decision. Release the claim once the half message is known to be decided; otherwise keep it."""
+        """Send a decision. Release the ownership once the half message is known to be decided; otherwise keep it."""
         self._check_process()
         try:
             yield from decide(self._handle, commit, timeout_s)
         except AlreadyDecided, HandleExpired:
-            self._claim = None
+            self._ownership = None
             raise
-        self._claim = None
+        self._ownership = None

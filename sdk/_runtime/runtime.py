@@ -39,8 +39,8 @@ from tallymq._outbox.fallback import Outbox
 from tallymq._outbox.rows import probe_outbox
 from tallymq._outbox.shipper import Shipper
 from tallymq._produce.batcher import RECORDS_FULL, HalfHandle
-from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
+from tallymq._produce.ownership import Ownership
 from tallymq._produce.undecided import IsOpen
 from tallymq._pruning.upkeep import Upkeep
 from tallymq._runtime.background_start import BackgroundStart
@@ -170,7 +170,7 @@ class Runtime:
         self._unstarted: dict[int, str] = {}
         """Why the check for a rename keeps a consumer from starting, by the consumer's number."""
         self._pullers: set[Puller] = set()
-        self._has_claims = False
+        self._has_ownerships = False
         self._has_started = False
         self._background_start = BackgroundStart()
         self._broker_watch: asyncio.Task[None] | None = None
@@ -204,7 +204,7 @@ class Runtime:
     def open_sessions(self) -> None:
         """Open the check sessions if they are not open and this client can answer checks."""
         functions = self._registry.functions
-        answers = self._background_sql is not None or bool(functions) or self._has_claims
+        answers = self._background_sql is not None or bool(functions) or self._has_ownerships
         if self._sessions is None and answers and self._registry.settings.group and self._closing is None:
             former = () if self._home is None else self._home.former
             self._checks = Checks(
@@ -406,7 +406,7 @@ class Runtime:
             self._topics.ensure_soon()
 
     async def prepare_all(
-        self, outgoing: Sequence[Outgoing], timeout_s: float, claim: Claim, opened: dict[int, HalfHandle]
+        self, outgoing: Sequence[Outgoing], timeout_s: float, ownership: Ownership, opened: dict[int, HalfHandle]
     ) -> None:
         """Store the half messages of one database transaction, as one broker transaction.
 
@@ -417,7 +417,7 @@ class Runtime:
         Raises Deferred if the messages must go to the outbox. The caller then rolls back what is in `opened`.
         """
         await self._prepare_or_defer(
-            outgoing, timeout_s, lambda within_s: self._prepare_all(outgoing, within_s, claim, opened)
+            outgoing, timeout_s, lambda within_s: self._prepare_all(outgoing, within_s, ownership, opened)
         )
 
     def would_queue(self, outgoing: Sequence[Outgoing]) -> bool:
@@ -436,13 +436,13 @@ class Runtime:
         has_function = any(each.topic in self._registry.functions for each in outgoing)
         return has_function or may_pass_delayed(outgoing)
 
-    async def prepare_now(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
+    async def prepare_now(self, outgoing: Outgoing, timeout_s: float, ownership: Ownership) -> HalfHandle:
         """Store one half message now, for a database transaction that has no hook before COMMIT.
 
         Raises Deferred if the message must go to the outbox.
         """
         return await self._prepare_or_defer(
-            [outgoing], timeout_s, lambda within_s: self.prepare_claimed(self._mark(outgoing), within_s, claim)
+            [outgoing], timeout_s, lambda within_s: self.prepare_owned(self._mark(outgoing), within_s, ownership)
         )
 
     async def _prepare_or_defer[Result](
@@ -460,7 +460,7 @@ class Runtime:
             raise self._outbox.mark_unavailable(error) from error
 
     async def _prepare_all(
-        self, outgoing: Sequence[Outgoing], timeout_s: float, claim: Claim, opened: dict[int, HalfHandle]
+        self, outgoing: Sequence[Outgoing], timeout_s: float, ownership: Ownership, opened: dict[int, HalfHandle]
     ) -> None:
         deadline = self.engine.loop.time() + timeout_s
         for topic in dict.fromkeys(each.topic for each in outgoing):
@@ -468,25 +468,25 @@ class Runtime:
             await self.cluster.routes.queue_shards(topic, deadline)
 
         async def prepare(number: int, each: Outgoing) -> None:
-            opened[number] = await self.engine.prepare(self._mark(each), deadline, claim)
+            opened[number] = await self.engine.prepare(self._mark(each), deadline, ownership)
 
         if self._needs_coordinator(outgoing):
-            opened[0] = await self._cross_shard.prepare(outgoing, deadline, claim)
+            opened[0] = await self._cross_shard.prepare(outgoing, deadline, ownership)
         elif len(outgoing) == 1:
             await prepare(0, outgoing[0])
         else:
             await complete_all(prepare(number, each) for number, each in enumerate(outgoing))
         self.cluster.channels.passed("prepared")
 
-    async def prepare_claimed(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
-        """Store a half message that no check may decide while `claim` is held.
+    async def prepare_owned(self, outgoing: Outgoing, timeout_s: float, ownership: Ownership) -> HalfHandle:
+        """Store a half message that no check may decide while `ownership` lasts.
 
         This also opens the check sessions. Without a session, the broker would send the check to another client, which
-        knows nothing of the claim.
+        knows nothing of the ownership.
         """
-        self._has_claims = True
+        self._has_ownerships = True
         self.open_sessions()
-        handle = await self.engine.prepare(outgoing, self.engine.loop.time() + timeout_s, claim)
+        handle = await self.engine.prepare(outgoing, self.engine.loop.time() + timeout_s, ownership)
         self.cluster.channels.passed("prepared")
         return handle
 
@@ -532,7 +532,7 @@ class Runtime:
         consuming = consuming and all(puller.is_settled for puller in self._pullers)
         if self._shipper is not None and not self._shipper.is_settled:
             return False
-        is_committing = bool(self.engine.open_ids) or self.engine.claims.has_brief
+        is_committing = bool(self.engine.open_ids) or self.engine.ownerships.has_brief
         return streams >= expected and consuming and not is_committing and self.engine.idle
 
     async def close(self) -> None:

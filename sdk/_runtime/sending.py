@@ -40,8 +40,8 @@ from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Deferred
 from tallymq._outbox.shipper import warn_of_unshipped_rows
 from tallymq._produce.batcher import HalfHandle
-from tallymq._produce.claims import Claim
 from tallymq._produce.late_rollback import roll_back_after_close
+from tallymq._produce.ownership import Ownership
 from tallymq._runtime.flows import OPEN, EngineCall, decide
 from tallymq._runtime.runtime import Runtime
 from tallymq._transactions.home import Expected
@@ -83,7 +83,7 @@ class UnitOfWork:
     delivery_path: DeliveryPath | None = None
     guard: Guard | None = None
     """The guard of the transaction. None if an ORM has begun the transaction and will commit it."""
-    claim: Claim = field(default_factory=partial(Claim, is_brief=True))
+    ownership: Ownership = field(default_factory=partial(Ownership, is_brief=True))
     """Keeps checks from deciding the half messages. The caller of `store` must release it after any exception."""
     xact_header: str = ""
     """With `by_status`, the header that identifies the PostgreSQL transaction: see `status.current`."""
@@ -241,7 +241,7 @@ def store(work: UnitOfWork) -> Flow[None]:
         except Moved as moved:
             yield from rolled_back(work)
             work.opened.clear()
-            work.claim = Claim(is_brief=work.claim.is_brief)
+            work.ownership = Ownership(is_brief=work.ownership.is_brief)
             work.delivery_path = None
             database = yield from require_checkers_database(work, moved.found)
             # The database has just been identified. Without a key, the INSERT does not verify it again.
@@ -299,14 +299,14 @@ def _prepare(work: UnitOfWork, database: Identity | None) -> Flow[None]:
         work.xact_header = yield from work.execute(status.current())
         work.outgoing = [with_header(each, PG_XACT_HEADER, work.xact_header) for each in work.outgoing]
     halves = work.outgoing if database is None else [database.stamped(each) for each in work.outgoing]
-    claim = work.claim
-    if claim.is_brief:
+    ownership = work.ownership
+    if ownership.is_brief:
         yield EngineCall(
-            lambda runtime: runtime.prepare_all(halves, work.timeout_s, claim, work.opened),
+            lambda runtime: runtime.prepare_all(halves, work.timeout_s, ownership, work.opened),
             can_wait=lambda runtime: runtime.would_queue(halves),
         )
     else:
-        work.opened[0] = yield EngineCall(lambda runtime: runtime.prepare_now(halves[0], work.timeout_s, claim))
+        work.opened[0] = yield EngineCall(lambda runtime: runtime.prepare_now(halves[0], work.timeout_s, ownership))
 
 
 def _defer(work: UnitOfWork, group: str, database: Identity | None) -> Flow[None]:
@@ -334,7 +334,7 @@ def finish(work: UnitOfWork) -> Flow[None]:
     try:
         yield from _store_and_commit(work)
     finally:
-        work.claim.is_released = True
+        work.ownership.is_released = True
 
 
 def _store_and_commit(work: UnitOfWork) -> Flow[None]:
@@ -445,7 +445,7 @@ def report_rollback(work: UnitOfWork) -> None:
     def send() -> Flow[None]:
         yield EngineCall(lambda runtime: runtime.rolled_back(work.handles))
 
-    work.claim.is_released = True
+    work.ownership.is_released = True
     try:
         work.drive(send())
     except TallyError:
@@ -485,7 +485,7 @@ def _report(work: UnitOfWork, call: EngineCall) -> Flow[None]:
             # The transaction has committed outbox rows, and the client was closed before it could ship them.
             warn_of_unshipped_rows(work.settings.group)
     finally:
-        work.claim.is_released = True
+        work.ownership.is_released = True
 
 
 def _roll_back(work: UnitOfWork) -> Flow[None]:

@@ -127,10 +127,10 @@ class _Pending:
         # The session may never have been closed.
         self.report_dropped()
 
-    def release_claims(self) -> None:
+    def release_ownerships(self) -> None:
         """Let checks decide the stored messages whose outcome has not been reported."""
         for work in self.stored + self.within_savepoints:
-            work.claim.is_released = True
+            work.ownership.is_released = True
 
 
 def _withdraw(root: weakref.ref[SessionTransaction], messages: list[Any], kept: int) -> None:
@@ -313,7 +313,7 @@ class Binding:
             pending.delivery_path = work.delivery_path
             (pending.within_savepoints if session.in_nested_transaction() else pending.stored).append(work)
         except BaseException:
-            work.claim.is_released = True
+            work.ownership.is_released = True
             raise
 
     def _require_one_database(self, session: Session) -> None:
@@ -350,7 +350,7 @@ class Binding:
             # Raise it after the session has returned its connection. The test did not ask for a connection leak.
             pending.crash = crash
         finally:
-            pending.release_claims()
+            pending.release_ownerships()
 
     def _after_rollback(self, session: Session) -> None:
         # After the rollback of a savepoint, the root is still active.
@@ -368,7 +368,7 @@ class Binding:
             )
         if pending is None or transaction is not pending.root:
             return
-        pending.release_claims()
+        pending.release_ownerships()
         del session.info[self._key]
         for stop in pending.stops:
             stop()

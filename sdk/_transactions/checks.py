@@ -1,7 +1,7 @@
 """Answers the broker's checks. A check asks for the outcome of a transaction whose decision has not arrived.
 
 The first rule that applies gives the answer:
-    1. A transaction that is still open or claimed in this process is UNKNOWN. No database is queried.
+    1. A transaction that is still open or owned in this process is UNKNOWN. No database is queried.
     2. A half message with the outbox header is decided by its marker row.
     3. The application's check function for the topic decides, if there is one.
     4. The marker row decides, or pg_xact_status if that is configured.
@@ -111,7 +111,7 @@ class Checks:
         bits = bit_positions(check.in_doubt_bits)
         ids = {bit: message_id(check.instance, check.sequence, check.half.first_position + bit) for bit in bits}
         if check.attempt == HELD_WARNING_ATTEMPT:
-            for each in filter(self._engine.claims.__contains__, ids.values()):
+            for each in filter(self._engine.ownerships.__contains__, ids.values()):
                 log.warning("Half message %s of %s stays in doubt while this process holds it", each, check.topic)
         closed = {bit: each for bit, each in ids.items() if not self._engine.is_open(each)}
         records = dict(zip(bits, check.records.records, strict=False))

@@ -14,9 +14,9 @@ from dataclasses import replace
 
 from tallymq._base.records import Outgoing
 from tallymq._produce.batcher import CrossShardRole, HalfHandle, Item, OpenIds, cut_frames
-from tallymq._produce.claims import Claim
 from tallymq._produce.dispatch import RESIZED
 from tallymq._produce.engine import Engine
+from tallymq._produce.ownership import Ownership
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import Error
@@ -41,7 +41,9 @@ class CrossShardPreparer:
         self._engine = engine
         self._mark = mark
 
-    async def prepare(self, outgoing: Sequence[Outgoing], deadline: float, claim: Claim | None = None) -> HalfHandle:
+    async def prepare(
+        self, outgoing: Sequence[Outgoing], deadline: float, ownership: Ownership | None = None
+    ) -> HalfHandle:
         """Store the messages as one transaction and return its handle.
 
         The transaction counts as open, for checks, from before its coordinator frame is sent. `deadline` is in loop
@@ -54,7 +56,7 @@ class CrossShardPreparer:
                 await self._engine.routes.confirm_key_order(topic, deadline)
         while True:
             try:
-                return await self._attempt_in_task(outgoing, deadline, claim)
+                return await self._attempt_in_task(outgoing, deadline, ownership)
             except TallyError as error:
                 if error.name not in RETRIED or loop.time() + RETRY_S >= deadline:
                     raise
@@ -63,15 +65,17 @@ class CrossShardPreparer:
                         self._engine.routes.forget_topic(topic)
             await asyncio.sleep(jitter(RETRY_S))
 
-    async def _attempt_in_task(self, outgoing: Sequence[Outgoing], deadline: float, claim: Claim | None) -> HalfHandle:
+    async def _attempt_in_task(
+        self, outgoing: Sequence[Outgoing], deadline: float, ownership: Ownership | None
+    ) -> HalfHandle:
         """Make an attempt that outlives a cancellation, because only a stored coordinator can be rolled back."""
         engine = self._engine
-        waiting = Claim(is_brief=claim is None or claim.is_brief)
+        waiting = Ownership(is_brief=ownership is None or ownership.is_brief)
         attempt = engine.loop.create_task(self._attempt(outgoing, deadline, engine.open_ids_for(waiting)))
         try:
             await asyncio.wait([attempt])
             handle = attempt.result()
-            engine.open_ids_for(claim).add(handle.id)
+            engine.open_ids_for(ownership).add(handle.id)
         except asyncio.CancelledError:
             attempt.add_done_callback(self._roll_back)
             raise

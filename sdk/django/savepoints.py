@@ -91,7 +91,7 @@ class Watcher:
                 self._refuse_failed_publish()
             type(self._connection).commit(self._connection)
         finally:
-            self._release_claims(self._connection.run_on_commit)
+            self._release_ownerships(self._connection.run_on_commit)
 
     def _refuse_failed_publish(self) -> None:
         try:
@@ -101,12 +101,12 @@ class Watcher:
             self._roll_back()
             raise
 
-    def _release_claims(self, callbacks: list[Any]) -> None:
+    def _release_ownerships(self, callbacks: list[Any]) -> None:
         # Inside a block, commit() and rollback() do not end the transaction.
         if not self._connection.in_atomic_block:
             for _savepoints, each, *_ in callbacks:
                 if isinstance(each, Stored):
-                    each.release_claim()
+                    each.release_ownership()
 
     def _roll_back(self) -> None:
         """Replace the connection's rollback(), and notify the `Stored` callbacks that the rollback discards."""
@@ -115,7 +115,7 @@ class Watcher:
         try:
             type(connection).rollback(connection)
         finally:
-            self._release_claims(callbacks)
+            self._release_ownerships(callbacks)
         # In a guarded block, rollback() only returns to a savepoint, and the list stays the same object.
         if connection.run_on_commit is callbacks:
             return

@@ -33,7 +33,7 @@ from tallymq._db.guard import guard_of
 from tallymq._db.guard.swallowed import FailedPublish, require_no_failure
 from tallymq._db.guard.undone import undone
 from tallymq._inbox.causes import identified
-from tallymq._produce.claims import Claim
+from tallymq._produce.ownership import Ownership
 from tallymq._runtime import immediate, sending
 from tallymq._runtime.sending import UnitOfWork
 from tallymq.django.client import alias, is_guarded, tally
@@ -108,7 +108,7 @@ class _Committed:
 class _Written(Stored, Withdrawable):
     """The on_commit callback of a message that was stored, or written to the outbox, under Django's own block.
 
-    If the connection is closed, the callback is discarded. That releases the claim, and the check finds no marker.
+    If the connection is closed, the callback is discarded. That releases the ownership, and the check finds no marker.
     """
 
     def __init__(self, work: UnitOfWork) -> None:
@@ -122,9 +122,9 @@ class _Written(Stored, Withdrawable):
         has_committed = self.is_in_outbox or self._has_committed()
         self._work.drive((sending.committed if has_committed else sending.leave_to_check)(self._work))
 
-    def release_claim(self) -> None:
+    def release_ownership(self) -> None:
         """See `Stored`."""
-        self._work.claim.is_released = True
+        self._work.ownership.is_released = True
 
     def withdraw(self) -> None:
         """Roll the half message back. The savepoint still existed, so nothing has committed since the message.
@@ -143,7 +143,7 @@ class _Written(Stored, Withdrawable):
             self._work.drive(sending.withdraw(self._work))
         except BaseException:
             self._work.connection.close()
-            self.release_claim()
+            self.release_ownership()
             raise
 
     def after_rollback(self) -> None:
@@ -256,7 +256,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
         # Put our callback first, because an application callback that raises stops the callbacks after it.
         connection.run_on_commit[:] = [(set(), committed, True), *others]
     except BaseException as error:
-        work.claim.is_released = True
+        work.ownership.is_released = True
         block.inner.__exit__(type(error), error, error.__traceback__)
         raise
     try:
@@ -266,7 +266,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
             client._drive(sending.commit_failed(work, error))
         raise
     finally:
-        work.claim.is_released = True
+        work.ownership.is_released = True
 
 
 @overload
@@ -399,7 +399,7 @@ def require_no_other_block(connection: BaseDatabaseWrapper) -> None:
 def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float) -> None:
     work = _work(client, connection, timeout_s)
     work.outgoing = [sent]
-    work.claim = Claim()
+    work.ownership = Ownership()
     if any(isinstance(each, _Written) and each.is_in_outbox for _savepoints, each, *_ in connection.run_on_commit):
         # An earlier message of this transaction is in the outbox but uncommitted, so the test that keeps key order
         # cannot see it. Put this message into the outbox too.
@@ -408,5 +408,5 @@ def _store_now(client: Tally, connection: BaseDatabaseWrapper, sent: Outgoing, t
         client._drive(sending.store(work))
         transaction.on_commit(_Written(work), using=connection.alias, robust=True)
     except BaseException:
-        work.claim.is_released = True
+        work.ownership.is_released = True
         raise

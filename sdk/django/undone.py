@@ -17,7 +17,7 @@ from tallymq._db.guard.undone import has_undone
 class Stored:
     """The base of on_commit callbacks for messages whose marker was written before the end of the transaction."""
 
-    def release_claim(self) -> None:
+    def release_ownership(self) -> None:
         """Let a check decide the message, because its database transaction has ended."""
 
     def after_rollback(self) -> None:

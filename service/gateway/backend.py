@@ -65,6 +65,6 @@ class Backend:
 
     async def _call(self, signature: Signature, function: Handler, _peer: str, /, **arguments: object) -> object:
         check_arguments(signature, arguments)
-        if isinstance(claimed := arguments.get("principal"), Principal):
-            arguments["principal"] = accepted(claimed, self._clients, has_certificate=self._has_certificate)
+        if isinstance(asserted := arguments.get("principal"), Principal):
+            arguments["principal"] = accepted(asserted, self._clients, has_certificate=self._has_certificate)
         return await function(**arguments)

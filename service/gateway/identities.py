@@ -47,12 +47,12 @@ class RemoteVerifier:
         return principal
 
 
-def accepted(claimed: Principal, clients: ClientRules, *, has_certificate: bool) -> Principal:
+def accepted(asserted: Principal, clients: ClientRules, *, has_certificate: bool) -> Principal:
     """On a node: return the principal that a gateway names if it may name it, and otherwise an anonymous one."""
-    is_certified = claimed.credential.removeprefix(MQTT_PREFIX) in ("", "certificate")
-    may_name = clients.requires_certificate if is_certified else claimed.credential != SYSTEM.credential
+    is_certified = asserted.credential.removeprefix(MQTT_PREFIX) in ("", "certificate")
+    may_name = clients.requires_certificate if is_certified else asserted.credential != SYSTEM.credential
     if has_certificate and may_name:
-        return claimed
+        return asserted
     # Only the gateway sees that a request came through a proxy. Even a gateway without a certificate may say so.
-    is_public = clients.is_public or claimed.is_public
-    return Principal(is_public=is_public, source=claimed.source[:SOURCE_LENGTH_MAX] if has_certificate else "")
+    is_public = clients.is_public or asserted.is_public
+    return Principal(is_public=is_public, source=asserted.source[:SOURCE_LENGTH_MAX] if has_certificate else "")

@@ -5,7 +5,7 @@ import msgspec
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic import trace
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
-from tallymq.txn.consumption.offsets import CLAIM_MS
+from tallymq.txn.consumption.offsets import RESERVATION_MS
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys
 from tallymq.txn.model.state import CursorState
@@ -71,7 +71,7 @@ def test_what_a_consumer_by_offsets_may_have_read_is_not_shown_as_skipped():
     queue = Queue()
     queue.commit(6)
     queue.commit(0, may_rewind=True)
-    queue.after(CLAIM_MS)
+    queue.after(RESERVATION_MS)
     lease_first(queue)
     queue.reset(6)
     assert fates(queue) == ["PASSED"] * 2

@@ -7,8 +7,8 @@ a redriven one. So a committed offset covers retries too.
 A group consumes a queue by offsets or by leases. It can switch once the consumers of the previous kind have no
 unfinished messages on that queue.
 
-Leases and offsets on one cursor would contradict each other, so each offset command claims the cursor for 45 s. After a
-reset, commits are ignored until the consumer pulls from the new offset, because the protocol cannot tell old commits
+Leases and offsets on one cursor would contradict each other, so each offset command reserves the cursor for 45 s. After
+a reset, commits are ignored until the consumer pulls from the new offset, because the protocol cannot tell old commits
 from new ones.
 """
 
@@ -42,8 +42,8 @@ from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.state import CursorState, DeadState, InFlightRange, OffsetState, QueueEntry, QueueState, Redrive
 
-CLAIM_MS = 45_000
-"""Each command of a consumer by offsets claims the queue for this long. The group cannot lease from a claimed queue."""
+RESERVATION_MS = 45_000
+"""Each command of a consumer by offsets reserves the queue for this long. Meanwhile the group cannot lease from it."""
 SENT_BACK = "sent back by its consumer"
 """The reason stored with a dead letter."""
 _ONE_MESSAGE = 0b1
@@ -52,7 +52,7 @@ _MATCHES_NO_RESET = -1
 """As `OffsetState.reset_ms`, this differs from every cursor's `reset_ms`, so that `awaits_reset` is true."""
 
 
-class _Claimed(NamedTuple):
+class _Reserved(NamedTuple):
     queue: QueueState
     cursor_id: bytes
     cursor: CursorState
@@ -65,10 +65,10 @@ def commit(draft: Draft, command: CommitOffset) -> Done | Rejection:
     After a reset, the consumer's offsets are stale. Its commits are then ignored until it reads from the offset of the
     reset.
     """
-    claimed = _claim(draft, command)
-    if isinstance(claimed, Rejection):
-        return claimed
-    queue, cursor_id, cursor, state = claimed
+    reserved = _reserve(draft, command)
+    if isinstance(reserved, Rejection):
+        return reserved
+    queue, cursor_id, cursor, state = reserved
     before = cursor.next_offset
     offset = max(command.offset, queue.first_offset)
     if awaits_reset(cursor):
@@ -87,10 +87,10 @@ def commit(draft: Draft, command: CommitOffset) -> Done | Rejection:
 
 def lock(draft: Draft, command: LockQueue) -> Done | Rejection:
     """Take, renew or release a group's lock on a queue. The lock is advisory: it only keeps others from taking it."""
-    claimed = _claim(draft, command)
-    if isinstance(claimed, Rejection):
-        return claimed
-    _, cursor_id, cursor, state = claimed
+    reserved = _reserve(draft, command)
+    if isinstance(reserved, Rejection):
+        return reserved
+    _, cursor_id, cursor, state = reserved
     if is_locked_by_other(state, command.holder, draft.stamped_ms):
         return Rejection.LEASE_LOST
     state = replace(state, holder=command.holder, locked_until_ms=draft.stamped_ms + command.lock_ms)
@@ -103,10 +103,10 @@ def send_back(draft: Draft, command: SendBack) -> Done | Rejection:
 
     Nothing happens if the message is already waiting, is already a dead letter, or has been trimmed.
     """
-    claimed = _claim(draft, command)
-    if isinstance(claimed, Rejection):
-        return claimed
-    queue, cursor_id, cursor, _ = claimed
+    reserved = _reserve(draft, command)
+    if isinstance(reserved, Rejection):
+        return reserved
+    queue, cursor_id, cursor, _ = reserved
     offset = command.offset
     entry = entry_for(draft, cursor_id, queue, offset)
     # After a reset the request is stale, because the reset has redefined which messages are finished.
@@ -189,7 +189,7 @@ def hand_to_leases(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: Q
 
 
 def excludes_leases(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, now_ms: int) -> bool:
-    """Return whether a consumer by offsets still claims the queue, or has left retries that leases cannot take over."""
+    """Return whether the queue is reserved for a consumer by offsets, or has retries that leases cannot take over."""
     if cursor.offsets is None:
         return False
     if now_ms < cursor.offsets.claimed_until_ms:
@@ -235,8 +235,8 @@ def attempts_before(entry: QueueEntry) -> int:
     return 0 if entry.redrive is None else entry.redrive.attempts
 
 
-def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claimed | Rejection:
-    """Return the cursor with its claim renewed. This stores nothing."""
+def _reserve(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Reserved | Rejection:
+    """Return the cursor with its reservation renewed. This stores nothing."""
     found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
     if isinstance(found, Rejection):
         return found
@@ -255,9 +255,9 @@ def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claim
         return Rejection.CONSUMER_KIND_CONFLICT
     else:
         state = cursor.offsets or OffsetState(has_offset=True, reset_ms=cursor.reset_ms)
-    state = replace(state, claimed_until_ms=draft.stamped_ms + CLAIM_MS)
+    state = replace(state, claimed_until_ms=draft.stamped_ms + RESERVATION_MS)
     # Consumers by offsets apply their own filters and have no inbox, so every offset that they pass counts as
     # `unhandled`.
-    return _Claimed(
+    return _Reserved(
         queue, cursor_id, replace(cursor, offsets=state, filter_id=unhandled.UNKNOWN_FILTER, skipped=()), state
     )

@@ -238,9 +238,9 @@ def _move_check(draft: Draft, key: bytes, work: _Rescheduling) -> None:
 def _move_locks(draft: Draft, key: bytes, work: _Rescheduling) -> None:
     cursor = draft.get(key, CursorState)
     if cursor is not None and (state := cursor.offsets) is not None:
-        claimed_ms = _moved_ms(state.claimed_until_ms, work)
+        reserved_ms = _moved_ms(state.claimed_until_ms, work)
         locked_ms = _moved_ms(state.locked_until_ms, work)
-        draft.put(key, replace(cursor, offsets=replace(state, claimed_until_ms=claimed_ms, locked_until_ms=locked_ms)))
+        draft.put(key, replace(cursor, offsets=replace(state, claimed_until_ms=reserved_ms, locked_until_ms=locked_ms)))
 
 
 def _move_will(draft: Draft, key: bytes, work: _Rescheduling) -> None:

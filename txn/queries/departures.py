@@ -21,7 +21,7 @@ def left_topic_ms(group: GroupInfo | None, topic: str) -> int:
     return 0 if group is None else departure.left_ms(group.options, topic)
 
 
-def is_claimed(view: View, group: str, topic_id: int, queue: int, now_ms: int) -> bool:
+def is_reserved(view: View, group: str, topic_id: int, queue: int, now_ms: int) -> bool:
     """Return whether a consumer by offsets has recently read the queue for the group."""
     cursor = _cursor(view, group, topic_id, queue)
     return cursor is not None and cursor.offsets is not None and now_ms < cursor.offsets.claimed_until_ms

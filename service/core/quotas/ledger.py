@@ -38,12 +38,12 @@ def fair_share(rate: int, demands: Iterable[float]) -> float:
     if not rate:
         return 1.0
     ordered, left = sorted(demands), float(rate)
-    claimants = len(ordered) + 1
+    sharers = len(ordered) + 1
     for demand in ordered:
-        if demand >= left / claimants:
+        if demand >= left / sharers:
             break
-        left, claimants = left - demand, claimants - 1
-    return left / claimants / rate
+        left, sharers = left - demand, sharers - 1
+    return left / sharers / rate
 
 
 class Ledger:

@@ -1,4 +1,4 @@
-"""A leader's side of consuming by offsets. Reading proposes nothing, except to renew the group's claim."""
+"""A leader's side of consuming by offsets. Reading proposes nothing, except to renew the group's reservation."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from tallymq.txn.queries import lookup, offsets
 from tallymq.txn.queries.offsets import Standing
 
 RENEWAL_MS = 25_000
-"""A claim is renewed when less than this is left. Clients wait for at most 20 s in a pull."""
+"""A reservation is renewed when less than this is left. Clients wait for at most 20 s in a pull."""
 OFFSET_MAX = TIME_MS_MAX
 
 _Wants = Callable[[LeasedSpan], bool] | None
@@ -121,7 +121,7 @@ class Queues:
         check_range(offset, 0, OFFSET_MAX, "offset")
         led, _, before = self._look(place, shard)
         stored = _committed(before)
-        if stored is not None and _is_claimed(before, led) and (offset == stored if may_rewind else offset <= stored):
+        if stored is not None and _is_reserved(before, led) and (offset == stored if may_rewind else offset <= stored):
             return
         await self._require(led, CommitOffset(*_fields(place), offset, may_rewind))
         if stored is not None and stored < offset == _committed(offsets.standing(led.view, *_fields(place))):
@@ -185,7 +185,7 @@ class Queues:
         return found, next_offset, retries
 
     async def _begin_read(self, place: Place, shard: int, wanted: Pull) -> tuple[Shard, QueueInfo, Standing]:
-        """Like `_look`, after storing what the read changes: a new position, a followed reset or a renewed claim."""
+        """Like `_look`, after storing what the read changes: a new position, a followed reset or a renewal."""
         led, queue, standing = self._look(place, shard)
         if wanted.offset > queue.next_offset:
             # A new leader may not have applied what the consumer has read from the previous one.
@@ -200,7 +200,7 @@ class Queues:
         if cursor is not None and awaits_reset(cursor):
             start, is_needed = wanted.offset, _moved_to(standing, queue, wanted) is None
         else:
-            is_needed = _committed(standing) is None or not _is_claimed(standing, led)
+            is_needed = _committed(standing) is None or not _is_reserved(standing, led)
         if not is_needed:
             return led, queue, standing
         await self._require(led, CommitOffset(*_fields(place), start, is_read=True))
@@ -249,7 +249,7 @@ def _committed(standing: Standing) -> int | None:
     return cursor.next_offset if cursor and cursor.offsets and cursor.offsets.has_offset else None
 
 
-def _is_claimed(standing: Standing, led: Shard) -> bool:
+def _is_reserved(standing: Standing, led: Shard) -> bool:
     state = standing.cursor.offsets if standing.cursor else None
     return state is not None and led.clock_ms + RENEWAL_MS < state.claimed_until_ms
 

@@ -44,8 +44,8 @@ class Guard:
         """
         # The supervisor passes a proxy's headers on, so they count for its requests too.
         is_proxied = has_proxy_header(request.headers)
-        if self._secret and (claim := request.headers.get(SUPERVISOR_HEADER)):
-            secret, name, source, scheme, issued, end, *_ = (*claim.split(" "), "", "", "", "", "")
+        if self._secret and (assertion := request.headers.get(SUPERVISOR_HEADER)):
+            secret, name, source, scheme, issued, end, *_ = (*assertion.split(" "), "", "", "", "", "")
             if hmac.compare_digest(secret.encode(errors="replace"), self._secret):
                 return Caller(source, scheme == "https", unquote(name), int(issued or 0), int(end or 0), is_proxied)
         self._check_host(request, is_proxied=is_proxied)
@@ -99,7 +99,7 @@ class Guard:
             raise Refused(Error.UNKNOWN_HOST, "the request came through a proxy")
 
 
-def supervisor_claim(secret: str, caller: Caller) -> str:
+def supervisor_assertion(secret: str, caller: Caller) -> str:
     """Return the value of `SUPERVISOR_HEADER`."""
     scheme = "https" if caller.is_tls else "http"
     validity = f"{caller.issued_ms} {caller.certificate_end_ms}"

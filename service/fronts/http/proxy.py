@@ -20,7 +20,7 @@ from tallymq.service.fronts.http.admission import Admission, is_large
 from tallymq.service.fronts.http.api import ROUTES, path_pattern
 from tallymq.service.fronts.http.console import FORM_BYTES_MAX
 from tallymq.service.fronts.http.console.mount import CONSOLE_PATHS, is_console
-from tallymq.service.fronts.http.guard import CALLER, SUPERVISOR_HEADER, supervisor_claim
+from tallymq.service.fronts.http.guard import CALLER, SUPERVISOR_HEADER, supervisor_assertion
 from tallymq.service.fronts.http.proxy_callers import ProxyCallers
 from tallymq.service.fronts.http.routes import MESSAGES_BODY_BYTES_MAX, Route, checked_text
 from tallymq.service.fronts.http.server import NO_CONTENT_TYPE
@@ -100,7 +100,7 @@ class Proxy:
         headers = _end_to_end(request.headers)
         for name, value in headers.items():
             checked_text(value, name)
-        headers[SUPERVISOR_HEADER] = supervisor_claim(self._secret, request[CALLER])
+        headers[SUPERVISOR_HEADER] = supervisor_assertion(self._secret, request[CALLER])
         self._nodes.rotate()
         # A console session exists on one node only.
         for node in sorted(self._nodes, key=str) if is_console(request) else list(self._nodes):

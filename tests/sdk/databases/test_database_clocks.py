@@ -40,8 +40,8 @@ async def test_a_client_with_a_wrong_clock_deletes_no_recent_fence(
 async def test_the_relay_lock_is_neither_taken_early_nor_kept_too_long(
     database: Database, background_sql: BackgroundSql, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def claims(owner: str) -> bool:
-        return await background_sql.run(lambda dialect: leases.claim(dialect, "bank", owner)) not in (
+    async def acquires(owner: str) -> bool:
+        return await background_sql.run(lambda dialect: leases.acquire(dialect, "bank", owner)) not in (
             None,
             leases.HELD_ELSEWHERE,
         )
@@ -50,12 +50,12 @@ async def test_the_relay_lock_is_neither_taken_early_nor_kept_too_long(
     drive(own_adapter, connection, outbox.defer("bank", [outgoing("t", b"")]))
     own_adapter.commit(connection)
     connection.close()
-    assert await claims("first")
+    assert await acquires("first")
     with monkeypatch.context() as patched:
         set_wrong(patched, HOUR_MS)
-        assert not await claims("an hour ahead")
+        assert not await acquires("an hour ahead")
     with database.connect() as connection:
         # Simulate a relay lease that was taken while the clock was wrong.
         connection.cursor().execute(f"UPDATE tallymq_relay SET until_ms = until_ms + {HOUR_MS}")
         connection.commit()
-    assert await claims("next")
+    assert await acquires("next")

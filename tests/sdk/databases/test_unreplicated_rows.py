@@ -42,7 +42,7 @@ def test_checks_relays_and_duplicates_wait_for_the_replica_and_leave_no_rows(kin
         run(txn_table.write_markers([CHECKED, FENCED]))
         assert not is_duplicate()
         run(rows.defer("g", [outgoing("t", b"")]))
-        held = run(leases.claim(dialect, "g", "owner"))
+        held = run(leases.acquire(dialect, "g", "owner"))
         readers = [
             is_duplicate,
             lambda: run(txn_table.durably_committed(dialect, [CHECKED]))[CHECKED],
@@ -75,8 +75,8 @@ def test_a_relayed_row_waits_for_the_replica_once_before_it_is_published():
         batch = run(moving.read(run(layout_of("postgresql", table_of())), "g"))
         pair.cut_off_replica()
         assert pool.submit(run, moving.move(batch, batch.encoded(), "g")).result(60)
-        claiming = pool.submit(run, leases.claim("postgresql", "g", "owner"))
-        wait_for("the commit", lambda: pair.waiting_commits() or claiming.done())
-        assert not claiming.done()
+        acquiring = pool.submit(run, leases.acquire("postgresql", "g", "owner"))
+        wait_for("the commit", lambda: pair.waiting_commits() or acquiring.done())
+        assert not acquiring.done()
         pair.reconnect_replica()
-        assert len(claiming.result(60).rows) == 1
+        assert len(acquiring.result(60).rows) == 1

@@ -49,7 +49,7 @@ async def test_each_group_ships_only_the_oldest_rows_of_a_key(
         own_adapter.commit(connection)
 
     async def keys_of(group: str) -> list[bytes]:
-        lease = await background_sql.run(lambda dialect: leases.claim(dialect, group, group))
+        lease = await background_sql.run(lambda dialect: leases.acquire(dialect, group, group))
         assert lease is not None
         return [row.outgoing.key for row in lease.rows]
 
@@ -58,7 +58,7 @@ async def test_each_group_ships_only_the_oldest_rows_of_a_key(
     put_here("a", "x", "y", "z")
     assert await keys_of("a") == [b"x", b"", b"z"]
     assert await keys_of("b") == [b"y", b""]
-    lease = await background_sql.run(lambda dialect: leases.claim(dialect, "b", "b", ["t", "u"]))
+    lease = await background_sql.run(lambda dialect: leases.acquire(dialect, "b", "b", ["t", "u"]))
     assert lease is not None
     assert not lease.rows
     cursor = connection.cursor()
@@ -82,7 +82,7 @@ async def test_a_page_behind_another_group_does_not_hide_what_comes_after_it(
         drive(own_adapter, connection, outbox.defer(group, [outgoing("t", b"", key=key) for key in keys]))
     own_adapter.commit(connection)
     connection.close()
-    lease = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "bank"))
+    lease = await background_sql.run(lambda dialect: leases.acquire(dialect, "bank", "bank"))
     assert lease is not None
     assert [row.outgoing.key for row in lease.rows] == [b"y", b"z"]
 
@@ -97,7 +97,7 @@ async def test_what_is_held_back_by_its_topic_does_not_hide_the_others(
     )
     own_adapter.commit(connection)
     connection.close()
-    lease = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "bank", ["not-led"]))
+    lease = await background_sql.run(lambda dialect: leases.acquire(dialect, "bank", "bank", ["not-led"]))
     assert lease is not None
     assert [row.outgoing.topic for row in lease.rows] == ["led"]
 
@@ -151,7 +151,7 @@ async def test_the_work_of_another_group_changes_while_its_shipper_runs(
         connection.cursor().execute("UPDATE tallymq_outbox SET refusal = 'X' WHERE producer_group = 'refused'")
         adapter.commit(connection)
     before = await look()
-    await background_sql.run(lambda dialect: leases.claim(dialect, "c", "its shipper", ["t"]))
+    await background_sql.run(lambda dialect: leases.acquire(dialect, "c", "its shipper", ["t"]))
     after = await look()
     assert set(before) == {"a", "c"}
     assert after["a"] == before["a"]

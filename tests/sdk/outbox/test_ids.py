@@ -55,9 +55,9 @@ def test_an_outbox_message_is_deduplicated_by_row_number_and_by_id(
     """Earlier consumers deduplicate by ID alone, and may have handled the message just before an upgrade."""
     with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
         receipt = tally.publish("transfers", BODY, key="it", headers={RELAYED_HEADER: number})
-        claimed = {"id": receipt.id, "number": number}[known_by]
+        known_id = {"id": receipt.id, "number": number}[known_by]
         with sqlite3.connect(path) as connection:
-            connection.execute("INSERT INTO tallymq_inbox VALUES ('bank-b', ?, 'transfers', 0, 0, 0)", [claimed])
+            connection.execute("INSERT INTO tallymq_inbox VALUES ('bank-b', ?, 'transfers', 0, 0, 0)", [known_id])
         connection.close()
         seen = consume(tally)
         memory_broker.wait_until_idle(WAIT_S)

@@ -80,7 +80,7 @@ def test_a_process_without_the_option_keeps_the_rows_of_its_group_and_says_so(me
 
 def test_switching_on_supersedes_a_shipper_that_keeps_nothing(db):
     db.run(rows.defer("bank", [outgoing("transfers", 1)]))
-    held = db.run(leases.claim("sqlite", "bank", "a"))
+    held = db.run(leases.acquire("sqlite", "bank", "a"))
     db.run(kept_upkeep.ask("sqlite", "bank", DAY_MS, broker_ms=1))
     assert db.run(leases.advance("sqlite", held, leases.Published([held.rows[0].number]))) is None
 

@@ -31,10 +31,10 @@ def test_a_relay_that_freezes_in_its_transaction_blocks_no_other(request, memory
         adapter = adapter_of(frozen)
         adapter.own(frozen)
         drive(adapter, frozen, outbox.defer("bank", [outgoing("transfers", "1")]))
-        claiming = leases.claim(bank.dialect, "bank", "frozen")
-        statement = next(claiming)
+        acquiring = leases.acquire(bank.dialect, "bank", "frozen")
+        statement = next(acquiring)
         while statement.sql != "COMMIT":
-            statement = claiming.send(adapter.execute(frozen, statement))
+            statement = acquiring.send(adapter.execute(frozen, statement))
         with Tally(memory_broker.url, group="bank", checker=bank.url(), mode="outbox") as tally:
             tally.start()
             wait_for("the row to be shipped", lambda: bank.ask(ROWS) == [(0,)], WAIT_S)
@@ -67,8 +67,8 @@ def test_a_connection_that_cannot_read_decimals_finds_the_rows_to_ship(mariadb):
         adapter.own(db)
         drive(adapter, db, outbox.defer("other", [outgoing("transfers", "1", key="held")]))
         drive(adapter, db, outbox.defer("bank", [outgoing("transfers", "2", key=key) for key in ("held", "free")]))
-        claimed = drive(adapter, db, leases.claim("mysql", "bank", "owner"))
-    assert [row.outgoing.key for row in claimed.rows] == [b"free"]
+        acquired = drive(adapter, db, leases.acquire("mysql", "bank", "owner"))
+    assert [row.outgoing.key for row in acquired.rows] == [b"free"]
 
 
 @pytest.mark.parametrize(

@@ -174,7 +174,7 @@ def test_many_relays_ship_each_row_once(cluster: Cluster, topic: str, bank: Bank
 
 def test_a_relay_waiting_for_the_lock_inserts_nothing() -> None:
     """On MySQL, two waiting relays that inserted every second deadlocked each other and the lease holder."""
-    steps_of, said = leases.claim("mysql", "bank", "b" * 32), []
+    steps_of, said = leases.acquire("mysql", "bank", "b" * 32), []
     with contextlib.suppress(StopIteration):
         statement = next(steps_of)
         while True:
@@ -195,19 +195,19 @@ async def test_the_relay_lock_is_exclusive_on_every_database(database: Database,
     stack.commit(connection)
     connection.close()
 
-    async def claim(owner: str) -> Round | None:
-        return await background_sql.run(lambda dialect: leases.claim(dialect, "bank", owner))
+    async def acquire(owner: str) -> Round | None:
+        return await background_sql.run(lambda dialect: leases.acquire(dialect, "bank", owner))
 
-    lease = await claim("a" * 32)
+    lease = await acquire("a" * 32)
     assert lease is not None
     assert [row.outgoing for row in lease.rows] == messages
-    assert await claim("b" * 32) is leases.HELD_ELSEWHERE
-    again = await claim("a" * 32)
+    assert await acquire("b" * 32) is leases.HELD_ELSEWHERE
+    again = await acquire("a" * 32)
     assert again is not None
     assert again.token > lease.token
     names = [(row.number, f"{row.number:032x}") for row in lease.rows]
     await background_sql.run(lambda _dialect: mark_as_half_messages(names))
-    settled = await claim("a" * 32)
+    settled = await acquire("a" * 32)
     assert settled is not None
     assert (list(settled.shipped), list(settled.rows)) == (names, [])
     assert await background_sql.run(lambda _dialect: outbox.is_waiting([outbox.key_hash(messages[1])]))
@@ -223,7 +223,7 @@ async def test_shipping_waits_for_no_open_transaction(database: Database, backgr
     with contextlib.closing(connection):
         drive(stack, connection, outbox.defer("bank", messages))
         stack.commit(connection)
-        lease = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "a"))
+        lease = await background_sql.run(lambda dialect: leases.acquire(dialect, "bank", "a"))
         assert lease is not None
         rows = [(row.number, name) for row in lease.rows]
         if database.waits:
@@ -236,7 +236,7 @@ async def test_shipping_waits_for_no_open_transaction(database: Database, backgr
         await background_sql.run(lambda dialect: outbox.delete(dialect, [number for number, _name in rows[1:]]))
         await background_sql.run(lambda dialect: legacy_rows.delete(dialect, "bank", [name]))
         stack.commit(connection)
-    left = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "a"))
+    left = await background_sql.run(lambda dialect: leases.acquire(dialect, "bank", "a"))
     assert list(left.shipped) == []
     assert len(left.rows) == (len(messages) if database.waits else 0)
 
@@ -251,7 +251,7 @@ async def test_deleting_many_transactions_waits_for_no_open_one(
     with contextlib.closing(connection):
         drive(stack, connection, outbox.defer("bank", messages))
         stack.commit(connection)
-        lease = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "a"))
+        lease = await background_sql.run(lambda dialect: leases.acquire(dialect, "bank", "a"))
         names = [(row.number, f"{row.number:032x}") for row in lease.rows]
         await background_sql.run(lambda _dialect: mark_as_half_messages(names))
         if database.waits:
@@ -261,7 +261,7 @@ async def test_deleting_many_transactions_waits_for_no_open_one(
             lambda dialect: legacy_rows.delete(dialect, "bank", [name for _number, name in names[1:]])
         )
         stack.commit(connection)
-    left = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "a"))
+    left = await background_sql.run(lambda dialect: leases.acquire(dialect, "bank", "a"))
     assert list(left.shipped) == names[:1]
 
 

@@ -35,18 +35,18 @@ def put(connection: sqlite3.Connection, topic: str, count: int) -> None:
     connection.execute("COMMIT")
 
 
-def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[Round, int]:
-    """Claim and release the lease. Return the claim's result and the work that it took."""
+def acquire(connection: sqlite3.Connection, *held_back: str) -> tuple[Round, int]:
+    """Acquire and release the lease. Return the acquisition's result and the work that it took."""
     work = [0]
 
     def count() -> None:
         work[0] += 1
 
     connection.set_progress_handler(count, STEPS)
-    lease = drive(SqliteAdapter(), connection, leases.claim("sqlite", "bank", "a", held_back))
+    lease = drive(SqliteAdapter(), connection, leases.acquire("sqlite", "bank", "a", held_back))
     connection.set_progress_handler(None, 0)
     assert lease is not None
-    # A claim that inherits a locked lease reads the whole backlog.
+    # An acquisition that inherits a locked lease reads the whole backlog.
     drive(SqliteAdapter(), connection, leases.release("sqlite", lease, leases.Published(), has_doubt=False))
     return lease, work[0]
 
@@ -55,7 +55,7 @@ def claim(connection: sqlite3.Connection, *held_back: str) -> tuple[Round, int]:
 def test_the_oldest_rows_of_a_backlog_are_shipped_first(connection, monkeypatch, held_back) -> None:
     monkeypatch.setattr(reading, "ROWS_MAX", 4)
     put(connection, "led", 9)
-    lease, _ = claim(connection, *held_back)
+    lease, _ = acquire(connection, *held_back)
     assert [row.number for row in lease.rows] == [1, 2, 3, 4]
 
 
@@ -64,7 +64,7 @@ def test_a_relay_pass_costs_the_same_however_many_rows_wait(connection: sqlite3.
     works = []
     for count in (FEW, MANY):
         put(connection, "led", count)
-        lease, work = claim(connection)
+        lease, work = acquire(connection)
         assert len(lease.rows) == reading.ROWS_MAX
         works.append(work)
     assert works[1] < 2 * works[0]
@@ -75,7 +75,7 @@ def test_what_is_held_back_is_not_read(connection: sqlite3.Connection) -> None:
     for count in (FEW, MANY):
         put(connection, "not-led", count)
         put(connection, "led", 1)
-        lease, work = claim(connection, "not-led")
+        lease, work = acquire(connection, "not-led")
         assert {row.outgoing.topic for row in lease.rows} == {"led"}
         works.append(work)
     assert works[1] < 2 * works[0]
@@ -88,7 +88,7 @@ def test_rejected_rows_are_not_rescanned_in_each_pass(connection: sqlite3.Connec
         put(connection, "gone", count)
         drive(SqliteAdapter(), connection, outbox.set_topic_aside("sqlite", "bank", "gone", "UNKNOWN_TOPIC"))
         put(connection, "led", 1)
-        lease, work = claim(connection)
+        lease, work = acquire(connection)
         assert {row.outgoing.topic for row in lease.rows} == {"led"}
         works.append(work)
     assert works[1] < 2 * works[0]
@@ -108,7 +108,7 @@ def test_rejected_rows_are_not_rescanned_on_mysql(mariadb: MariaDb) -> None:
         for waiting in ([], ["led"]):
             drive(own_adapter, made, outbox.defer("bank", [outgoing(topic, b"") for topic in waiting]))
             cursor.execute("FLUSH STATUS")
-            lease = drive(own_adapter, made, leases.claim("mysql", "bank", "a"))
+            lease = drive(own_adapter, made, leases.acquire("mysql", "bank", "a"))
             cursor.execute("SHOW SESSION STATUS LIKE 'Handler_read%'")
             assert sum(int(count) for _name, count in cursor.fetchall()) < FEW / 10
             assert [row.outgoing.topic for row in (lease.rows if lease else ())] == waiting
@@ -122,7 +122,7 @@ def test_of_thousands_of_topics_no_more_is_kept_than_is_shipped(
     for number in range(20):
         put(connection, f"led-{number:02}", 10)
     read: list[int] = []
-    steps = leases.claim("sqlite", "bank", "a", ["not-led"])
+    steps = leases.acquire("sqlite", "bank", "a", ["not-led"])
 
     def noting() -> Iterator[object]:
         rows = None
@@ -141,5 +141,5 @@ def test_of_thousands_of_topics_no_more_is_kept_than_is_shipped(
 
 def test_an_empty_outbox_causes_no_writes(connection: sqlite3.Connection) -> None:
     """Every client polls for as long as it runs."""
-    assert drive(SqliteAdapter(), connection, leases.claim("sqlite", "bank", "a")) is None
+    assert drive(SqliteAdapter(), connection, leases.acquire("sqlite", "bank", "a")) is None
     assert connection.total_changes == 0

@@ -184,7 +184,7 @@ def test_a_successor_unlocks_the_lease_although_rows_of_a_paused_topic_wait(memo
 
 def test_polls_commit_nothing_while_all_rows_are_blocked(db):
     db.run(rows.defer("bank", [outgoing("t", b"")]))
-    tenure = Tenure(None, db.run(leases.claim("sqlite", "bank", "a")), frozenset())
+    tenure = Tenure(None, db.run(leases.acquire("sqlite", "bank", "a")), frozenset())
     tokens = [db.run(tenure.advance("sqlite", ["t"], (), False)) and tenure.round.token for _ in range(4)]
     assert tokens == [2, 3, 3, 3]
 
@@ -231,12 +231,12 @@ def test_only_the_row_at_fault_is_set_aside(cluster, topic, path, monkeypatch):
 @every_dialect
 def test_a_round_that_is_repeated_or_superseded_changes_nothing(db):
     db.run(rows.defer("bank", [outgoing("t", b"")] * 3))
-    first = db.run(leases.claim(db.dialect, "bank", "a"))
+    first = db.run(leases.acquire(db.dialect, "bank", "a"))
     second = db.run(leases.advance(db.dialect, first, leases.Published([first.rows[0].number])))
     published = leases.Published([second.rows[0].number])
     assert db.run(leases.advance(db.dialect, first, published)) is None
     db.do(EXPIRE)
-    successor = db.run(leases.claim(db.dialect, "bank", "b"))
+    successor = db.run(leases.acquire(db.dialect, "bank", "b"))
     assert (successor.unfenced, successor.source, successor.token > second.token) == ({"t"}, first.source, True)
     assert db.run(leases.advance(db.dialect, second, published)) is None
     db.run(leases.release(db.dialect, second, published, has_doubt=False))

@@ -98,14 +98,14 @@ def test_all_rows_of_a_topic_that_is_gone_are_set_aside_at_once(
     path = bank("lilei")
     count = IDS_MAX + 1
     put(path, "bank", (topic, 1, "a"), *(("no-such-topic", 2, "a") for _ in range(count)), (topic, 3, "a"))
-    claim = leases.claim
+    acquire = leases.acquire
     turns: list[str] = []
 
-    def claim_and_note(*of_whom: Any) -> Generator[Any, Any, Any]:
+    def acquire_and_note(*of_whom: Any) -> Generator[Any, Any, Any]:
         turns.append(of_whom[1])
-        return claim(*of_whom)
+        return acquire(*of_whom)
 
-    monkeypatch.setattr(leases, "claim", claim_and_note)
+    monkeypatch.setattr(leases, "acquire", acquire_and_note)
     with Seen(cluster, topic) as seen, client(cluster, path) as tally:
         tally.start()
         assert seen.wait(2) == [1, 3]
@@ -132,7 +132,7 @@ async def test_what_waits_in_a_table_of_an_earlier_build_is_found(
         drive(own_adapter, connection, outbox.defer("bank", [outgoing("t", b"since")]))
         own_adapter.commit(connection)
     for waiting in (1, 2):
-        lease = await background_sql.run(lambda dialect: leases.claim(dialect, "bank", "a"))
+        lease = await background_sql.run(lambda dialect: leases.acquire(dialect, "bank", "a"))
         assert lease is not None
         assert len(lease.rows) == waiting
         await background_sql.run(lambda dialect: outbox.probe_outbox(dialect, "bank"))

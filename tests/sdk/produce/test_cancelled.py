@@ -135,5 +135,5 @@ async def test_cancellation_at_any_point_from_commit_on_leaves_no_transaction_op
             cancelled.set()
         assert sending.cancelled()
         assert tally._runtime is not None
-        assert not tally._runtime.engine.claims.has_brief
+        assert not tally._runtime.engine.ownerships.has_brief
     assert balance(path) == 900

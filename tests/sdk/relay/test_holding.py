@@ -61,7 +61,7 @@ def test_a_key_that_waits_in_the_outbox_does_not_stall_its_topic(db: Db) -> None
     db.run(outbox.set_aside(db.dialect, [1], "PERMISSION_DENIED"))
     db.do("UPDATE tallymq_outbox SET created_ms = 1", INSERT + "('t', 'j', 'j')")
     assert drain(db) == b"1 2 j"
-    assert [row.outgoing.key for row in db.run(leases.claim(db.dialect, GROUP, "me", (), ORDERED)).rows] == [b"j"]
+    assert [row.outgoing.key for row in db.run(leases.acquire(db.dialect, GROUP, "me", (), ORDERED)).rows] == [b"j"]
 
 
 @pytest.mark.long

@@ -185,7 +185,7 @@ def test_more_half_batches_than_one_transaction_may_have_are_refused_before_any_
 
 
 async def test_an_unanswered_coordinator_is_left_to_the_check() -> None:
-    """A caller that prepares without a claim gets no handle with which to close the transaction."""
+    """A caller that prepares without ownership gets no handle with which to close the transaction."""
     with FaultyBroker() as broker:
         broker.on_frame = Frame.deliver_and_drop_reply
         async with AsyncTally(broker.url, group="bank", shutdown_timeout_s=0.1) as tally:

@@ -13,8 +13,8 @@ import pytest
 from tallymq import AsyncTally, TallyError, Unavailable
 from tallymq._produce import connection
 from tallymq._produce.batcher import BatchAccumulator, Frame, Item
-from tallymq._produce.claims import Claim
 from tallymq._produce.dispatch import Dispatcher
+from tallymq._produce.ownership import Ownership
 from tallymq._transport.channel import ADMIN, MESSAGING, Channels, NodeChannel
 from tallymq._transport.leaders import Leaders
 from tallymq._transport.routes import UNKNOWN_TOPIC_LOOKUPS, Routes
@@ -62,15 +62,15 @@ async def test_a_node_that_knows_no_leader_does_not_hide_those_that_do(seed: int
 
 
 async def test_a_failed_refresh_keeps_no_object_of_its_caller_alive() -> None:
-    async def fail(_held: Claim) -> None:
+    async def fail(_held: Ownership) -> None:
         with pytest.raises(Unavailable):
             await routes.refresh()
 
     with closing(Channels(None)) as channels:
-        routes, claim = Routes((f"127.0.0.1:{free_port()}",), channels), Claim()
-        await fail(claim)
-        alive = weakref.ref(claim)
-        del claim
+        routes, ownership = Routes((f"127.0.0.1:{free_port()}",), channels), Ownership()
+        await fail(ownership)
+        alive = weakref.ref(ownership)
+        del ownership
         gc.collect()
         assert alive() is None
 

@@ -6,7 +6,7 @@ import pytest
 from tallymq.service.config.loading import load
 from tallymq.service.config.settings import SUPERVISOR_SECRET
 from tallymq.service.core.identity.authenticator import Caller, has_proxy_header, protects_secrets
-from tallymq.service.fronts.http.guard import SUPERVISOR_HEADER, supervisor_claim
+from tallymq.service.fronts.http.guard import SUPERVISOR_HEADER, supervisor_assertion
 from tallymq.service.gateway.admission import Admission, GatewayRejected
 from tests.support.service.running import running
 from tests.support.service.strangers import Stranger, new_cluster
@@ -41,7 +41,7 @@ async def test_a_local_client_is_served_only_without_a_proxys_header(tmp_path, s
 
 async def test_a_proxys_header_counts_behind_a_supervisor_too(tmp_path, monkeypatch):
     monkeypatch.setenv(SUPERVISOR_SECRET, "shared")
-    claim = {SUPERVISOR_HEADER: supervisor_claim("shared", Caller("127.0.0.1"))}
+    claim = {SUPERVISOR_HEADER: supervisor_assertion("shared", Caller("127.0.0.1"))}
     async with running(tmp_path, instant=True) as node, aiohttp.ClientSession(node.node.api_url) as http:
         for headers, status in ((claim, 200), (claim | PROXIED, 401)):
             async with http.get("/v1/topics", headers=headers) as reply:

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from tallymq.txn.consumption.in_flight import entries_at
-from tallymq.txn.consumption.offsets import CLAIM_MS
+from tallymq.txn.consumption.offsets import RESERVATION_MS
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import DeliveryStage
@@ -112,11 +112,11 @@ def test_offsets_and_leases_exclude_each_other_until_the_other_kind_has_finished
     assert queue.commit(1, may_rewind=True) == Done()
     queue.send_back(0, dead_letter=True)
     queue.send_back(2, dead_letter=True)
-    queue.send_back(3, 2 * CLAIM_MS)
-    queue.after(CLAIM_MS)
+    queue.send_back(3, 2 * RESERVATION_MS)
+    queue.after(RESERVATION_MS)
     assert queue.lease() == CONFLICT
     queue.commit(2)
-    queue.after(CLAIM_MS - 1)
+    queue.after(RESERVATION_MS - 1)
     assert queue.lease() == CONFLICT
     queue.after(1)
     assert not queue.lease().spans
@@ -178,9 +178,9 @@ def random_step(queue, random):
         case 0 | 1:
             queue.commit(offset, may_rewind=random.random() < 0.5)
         case 2 | 3:
-            queue.send_back(offset, random.choice((0, 10, 3 * CLAIM_MS)), dead_letter=random.random() < 0.3)
+            queue.send_back(offset, random.choice((0, 10, 3 * RESERVATION_MS)), dead_letter=random.random() < 0.3)
         case 4:
-            queue.after(random.choice((10, CLAIM_MS)))
+            queue.after(random.choice((10, RESERVATION_MS)))
         case 5 if random.random() < 0.3:
             queue.reset(offset)
             queue.commit(offset, is_read=True)
@@ -208,7 +208,7 @@ def test_any_sequence_keeps_the_counts_right_lets_leases_finish_and_leaks_no_bod
             random_step(queue, random)
             assert queue.position().dead_letters == len(queue.dead()), seed
         for _ in range(20):
-            queue.after(4 * CLAIM_MS)
+            queue.after(4 * RESERVATION_MS)
             queue.acknowledge(queue.lease())
         end = lookup.queue(queue.view, "t", 0).next_offset
         assert (queue.position().floor_offset, queue.position().waiting, queue.trim()) == (end, 0, end), seed

@@ -15,7 +15,7 @@ from tallymq.service.config.settings import SUPERVISOR_SECRET
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity import failures
 from tallymq.service.core.identity.authenticator import Caller
-from tallymq.service.fronts.http.guard import SUPERVISOR_HEADER, supervisor_claim
+from tallymq.service.fronts.http.guard import SUPERVISOR_HEADER, supervisor_assertion
 from tests.service.core.identity.support import Users
 from tests.support.service.running import SECONDS, error_info, running
 from tests.support.waiting import until
@@ -81,7 +81,7 @@ async def test_behind_a_supervisor_the_connection_of_the_client_counts_not_that_
     async with running(tmp_path, instant=True) as node, aiohttp.ClientSession() as http:
         authorization = {"Authorization": f"Bearer {await Users(node).add_key('alice')}"}
         for is_tls, status in ((True, 200), (False, 401)):
-            claim = {SUPERVISOR_HEADER: supervisor_claim("shared", Caller("192.0.2.1", is_tls))}
+            claim = {SUPERVISOR_HEADER: supervisor_assertion("shared", Caller("192.0.2.1", is_tls))}
             async with http.get(f"{node.node.api_url}/v1/topics", headers=authorization | claim) as reply:
                 assert reply.status == status
 
