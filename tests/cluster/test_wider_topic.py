@@ -1,5 +1,6 @@
 """Follows docs/runbooks/wider-topic.md under load, between a growth to five nodes and the return to three."""
 
+import json
 import re
 import shlex
 import subprocess
@@ -120,7 +121,7 @@ class Shop:
                 assert not sender.done(), sender.exception()
             return len(self.bank.ask(query)) == sum(map(len, CUSTOMERS.values()))
 
-        wait_for(f"sales from {topic}", has_all, END_S, pause_s=0.5)
+        wait_for(f"sales from {topic}", has_all, END_S, pause_s=2)
 
 
 def insert_order(db, customer):
@@ -155,9 +156,9 @@ def finish_old_topic(operated, bank):
 
     wait_for("the outboxes", lambda: bank.ask(blocks(5, "sql")[0]) == [(0,)], END_S)
     run(operated, close)
-    wait_for("the decisions", is_all_visible, END_S, pause_s=0.5)
-    wait_for("the group", is_consumed, END_S, pause_s=0.5)
-    assert operated.ask(*dead_letters) == []
+    wait_for("the decisions", is_all_visible, END_S, pause_s=2)
+    wait_for("the group", is_consumed, END_S, pause_s=2)
+    assert json.loads(operated.tallymq(*dead_letters).stdout) == []
 
 
 @pytest.mark.needs_postgres
@@ -188,18 +189,16 @@ def test_each_order_arrives_once_and_in_order_through_the_move_and_back_to_three
         run(operated, ["group", "pause", "stock", "--topic", "orders"])
         stored = sum(queue["next_offset"] for queue in queues("orders"))
         wait_for(
-            "a backlog", lambda: sum(q["next_offset"] for q in queues("orders")) > stored + BACKLOG, END_S, pause_s=0.5
+            "a backlog", lambda: sum(q["next_offset"] for q in queues("orders")) > stored + BACKLOG, END_S, pause_s=2
         )
         bank.do(*statements(4, bank))
-        wait_for(
-            "new messages", lambda: sum(q["next_offset"] for q in queues("orders-2")) > BACKLOG, END_S, pause_s=0.5
-        )
+        wait_for("new messages", lambda: sum(q["next_offset"] for q in queues("orders-2")) > BACKLOG, END_S, pause_s=2)
         run(operated, ["group", "resume", "stock", "--topic", "orders"])
 
         finish_old_topic(operated, bank)
         run(operated, *commands(6))
         shop.wait_for_sales("orders-2")
-        wait_for("five leaders", lambda: len({q["leader"] for q in queues("orders-2")}) == 5, END_S, pause_s=0.5)
+        wait_for("five leaders", lambda: len({q["leader"] for q in queues("orders-2")}) == 5, END_S, pause_s=2)
 
         run(operated, *(shlex.split(line)[1:] for line in runbook("growth", "Scale down after a peak")))
         shop.wait_for_sales("orders-2")
