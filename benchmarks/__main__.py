@@ -12,14 +12,16 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from benchmarks import report
+from benchmarks import before, report
 from benchmarks.commits import export_with_load
 from benchmarks.runs import Row, Runs
+from benchmarks.transfers.programs import resolve_commit
 from benchmarks.works import WORKS, choose
 from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX
 from tests.compatibility.releases import python_environment
 
 BUILD = Path(__file__).resolve().parent.parent / "build" / "bench"
+WARM_UP_S = 2.0
 CONSUMED_MIN = 10_000
 """A smaller backlog may arrive whole during the warm-up."""
 
@@ -30,7 +32,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--only", default="", help="comma-separated benchmark keys (see --list); * is a wildcard")
     parser.add_argument("--list", action="store_true", help="list the benchmarks and exit")
     parser.add_argument("--seconds", type=float, default=8.0, help="measured time of each run (8)")
-    parser.add_argument("--warm-up-s", type=float, default=2.0, help="warm-up before each run (2)")
+    parser.add_argument("--warm-up-s", type=float, help="warm-up before each run (2; with --before, until an expiry)")
     parser.add_argument("--rocketmq-warm-up", type=int, default=80_000, help="messages while its JVMs compile (80,000)")
     parser.add_argument("--idle-s", type=float, default=60.0, help="duration of the idle benchmark (60)")
     parser.add_argument("--repeats", type=int, default=5, help="runs per benchmark; the median is reported (5)")
@@ -39,11 +41,17 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--consumed", type=int, default=None, help="messages in the backlog of `consume` (1,000,000)")
     parser.add_argument("--no-baseline", action="store_true", help="skip the baselines")
     parser.add_argument("--folder", type=Path, default=None, help="directory for the nodes' data (a temporary one)")
-    parser.add_argument("--commit", default="", help="measure the nodes and the SDK of this git commit instead")
+    other = parser.add_mutually_exclusive_group()
+    other.add_argument("--commit", default="", help="measure the nodes and the SDK of this git commit instead")
+    other.add_argument("--before", type=resolve_commit, metavar="COMMIT", help="alternate with this commit, with TLS")
     parser.add_argument("--against", type=Path, default=None, help="a saved run to compare with")
     parser.add_argument("--out", type=Path, default=None, help="where to save this run (build/bench/TIME.json)")
     parser.set_defaults(build=BUILD)
     options = parser.parse_args()
+    if options.before:
+        options.only = options.only or before.TARGETS
+    elif options.warm_up_s is None:
+        options.warm_up_s = WARM_UP_S
     if found := list(objections(options)):
         parser.error("; ".join(found))
     return options
@@ -54,7 +62,7 @@ def objections(options: argparse.Namespace) -> Iterator[str]:
     for name, seconds in (("--seconds", options.seconds), ("--idle-s", options.idle_s)):
         if not 0 < seconds < math.inf:
             yield f"{name} is {seconds:g}: it must be a finite number above 0"
-    if not 0 <= options.warm_up_s < math.inf:
+    if options.warm_up_s is not None and not 0 <= options.warm_up_s < math.inf:
         yield f"--warm-up-s is {options.warm_up_s:g}: it must be a finite number, 0 or more"
     for name, count, least in (
         ("--repeats", options.repeats, 1),
@@ -98,6 +106,8 @@ def main() -> int:
     console = report.make_console()
     try:
         works = choose(options.only)
+        if options.before and (others := [work.key for work in works if work.kind not in before.KINDS]):
+            raise ValueError(f"--before cannot compare {', '.join(others)}: use --commit and `make bench-compare`")
         old = report.load(options.against) if options.against else None
     except (OSError, ValueError) as error:
         print(error, file=sys.stderr)
@@ -112,18 +122,21 @@ def main() -> int:
     path = options.out or BUILD / time.strftime("%Y%m%dT%H%M%SZ.json", time.gmtime())
     saved = (
         "seconds", "warm_up_s", "idle_s", "repeats", "extra_repeats", "rocketmq_warm_up", "queues", "commit",
-        "consumed",
+        "consumed", "before",
     )  # fmt: skip
     settings = {name: getattr(options, name) for name in saved}
     with tempfile.TemporaryDirectory(prefix="tallymq-bench-", dir=options.folder) as folder:
         if options.commit:
             # Every node and load generator is a child process, and inherits this.
             os.environ.update(python_environment(export_with_load(options.commit, Path(folder) / "release")))
-        for row in Runs(Path(folder), options, console).rows(works):
+        runs = (before.Alternating if options.before else Runs)(Path(folder), options, console)
+        for row in runs.rows(works):
             rows.append(row)
             # Save after each row, so that a later failure does not lose it.
             report.save(report.as_json(rows, settings), path)
     report.print_table(rows, console)
+    if options.before:
+        before.print_ratios(rows, options.before)
     console.print(f"saved as {path}")
     if old is not None:
         report.print_comparison(old, report.as_json(rows, settings), console)

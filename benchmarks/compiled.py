@@ -38,7 +38,8 @@ def build_generator(commit: str, folder: Path) -> Path:
 
 
 def copy_generator(tree: Path) -> Path:
-    """Copy this tree's load generator into another commit's tree, without the part that needs internal code."""
+    """Copy this tree's load generator into another commit's tree, without a part whose internal code that lacks."""
     source = shutil.copytree(HERE / "library/load", tree / "benchmarks/library/load", dirs_exist_ok=True)
-    (source / "pipelined.go").unlink()
+    if not (tree / "clients/go/internal/load").exists():
+        (source / "pipelined.go").unlink()
     return source

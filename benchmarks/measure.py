@@ -5,6 +5,7 @@ import statistics
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any
@@ -103,41 +104,66 @@ def run_load(
     timeout_s: float,
     line: str = "",
     closed: bool = True,
+    processes: int = 1,
 ) -> Figures:
-    """Run a load generator with `line` on stdin, sampling the servers between its "begin" and "end".
+    """Run load generators with `line` on stdin, sampling the servers between their "begin" and "end".
 
-    Raises RuntimeError if it fails.
+    Raises RuntimeError if one fails.
     """
-    load = subprocess.Popen(command, stdout=subprocess.PIPE, stdin=subprocess.PIPE, text=True)
-    assert load.stdout is not None
-    assert load.stdin is not None
+    pipe = subprocess.PIPE
+    loads = [subprocess.Popen(command, stdout=pipe, stdin=pipe, text=True) for _ in range(processes)]
+
+    def kill() -> None:
+        for load in loads:
+            load.kill()
+
     # Kill a hung generator, which closes its output and makes the reads below fail.
-    watchdog = threading.Timer(timeout_s, load.kill)
+    watchdog = threading.Timer(timeout_s, kill)
     watchdog.start()
     try:
-        with load.stdin:
-            load.stdin.write(line + "\n")
-        expect(load, "begin")
+        start_together(loads, line)
+        expect(loads, "begin")
         first, average = Sample.of(servers), psutil.getloadavg()[0]
-        expect(load, "end")
+        expect(loads, "end")
         used = Used.between(first, Sample.of(servers))
-        summary = json.loads(load.stdout.readline())
-        load.wait()
+        summaries = [summary_of(load) for load in loads]
     finally:
         watchdog.cancel()
-        if load.poll() is None:
-            load.kill()
+        kill()
+        for load in loads:
             load.wait()
-    if load.returncode and not summary.get("failures"):
-        raise RuntimeError(f"the load generator ended with {load.returncode}")
+    return figures_of(name, summaries, used, closed, average)
+
+
+def start_together(loads: Sequence[subprocess.Popen[str]], line: str) -> None:
+    """Write the line that starts the generators. Several get it once all wait for it, so that their runs coincide."""
+    if len(loads) > 1:
+        processes = [psutil.Process(load.pid) for load in loads]
+        while any(each.status() in (psutil.STATUS_RUNNING, psutil.STATUS_DISK_SLEEP) for each in processes):
+            time.sleep(0.1)
+    for load in loads:
+        assert load.stdin is not None
+        with load.stdin:
+            load.stdin.write(line + "\n")
+
+
+def summary_of(load: subprocess.Popen[str]) -> dict[str, Any]:
+    """Read a generator's last line, and wait for its end. Raises RuntimeError if it has failed."""
+    assert load.stdout is not None
+    summary: dict[str, Any] = json.loads(load.stdout.readline())
+    load.wait()
     if summary.get("failures"):
         raise RuntimeError(f"{summary['failures']}: {summary['last_failure']}")
-    return figures_of(name, summary, used, closed, average)
+    if load.returncode:
+        raise RuntimeError(f"the load generator ended with {load.returncode}")
+    return summary
 
 
-def figures_of(name: str, summary: Mapping[str, Any], used: Used, closed: bool, load_average: float) -> Figures:
-    """Combine a load generator's summary with the servers' resource use."""
-    found = joined([summary], closed=closed)
+def figures_of(
+    name: str, summaries: Sequence[Mapping[str, Any]], used: Used, closed: bool, load_average: float
+) -> Figures:
+    """Combine the load generators' summaries with the servers' resource use. The details are those of the first."""
+    found = joined(summaries, closed=closed)
     operations = max(1, found.operations)
 
     def worse_ms(percent: float) -> float:
@@ -164,13 +190,14 @@ def figures_of(name: str, summary: Mapping[str, Any], used: Used, closed: bool, 
         load_average=round(load_average, 2),
         unsent=found.unsent,
         histogram=found.seen.encoded() if found.seen.count else "",
-        details={name: round(value, 2) for name, value in summary.get("details", {}).items()},
+        details={name: round(value, 2) for name, value in summaries[0].get("details", {}).items()},
     )
 
 
-def expect(load: subprocess.Popen[str], word: str) -> None:
-    """Read a line from the load generator. Raises RuntimeError unless it is `word`."""
-    assert load.stdout is not None
-    line = load.stdout.readline()
-    if line.strip() != word:
-        raise RuntimeError(f"the load generator failed before it said {word!r}: {line!r}, exit {load.poll()}")
+def expect(loads: Sequence[subprocess.Popen[str]], word: str) -> None:
+    """Read a line from each load generator. Raises RuntimeError unless it is `word`."""
+    for load in loads:
+        assert load.stdout is not None
+        line = load.stdout.readline()
+        if line.strip() != word:
+            raise RuntimeError(f"the load generator failed before it said {word!r}: {line!r}, exit {load.poll()}")

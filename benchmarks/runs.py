@@ -16,6 +16,7 @@ from pathlib import Path
 from rich.console import Console
 
 from benchmarks import neighbours
+from benchmarks.access import offer_access
 from benchmarks.baseline.run import run_baseline
 from benchmarks.compiled import build_go
 from benchmarks.library import jetstream, messages, rocketmq
@@ -196,11 +197,13 @@ class Runs:
         return row
 
     @contextmanager
-    def _cluster(self, tls: bool = True, shards: int = SHARDS, nodes: int = NODES) -> Iterator[Cluster]:
+    def _cluster(
+        self, tls: bool = True, shards: int = SHARDS, nodes: int = NODES, operator: str = ""
+    ) -> Iterator[Cluster]:
         folder = self.folder / f"cluster-{tls}-{shards}"
         try:
             settings = {"shards": shards, "balance_interval_ms": BALANCE_MS}
-            with Cluster.create(folder, nodes, settings, tls=tls) as cluster:
+            with Cluster.create(folder, nodes, settings, tls=tls, operator=operator) as cluster:
                 for node in cluster.nodes:
                     node.spreads_queues = False
                 cluster.start()
@@ -303,8 +306,9 @@ class Runs:
 
     def _through(self, cluster: Cluster, work: Work, job: Job) -> Job:
         """Return a job whose transfers go through a new topic of the cluster."""
-        metrics_url = f"http://{cluster.nodes[0].host}:{cluster.nodes[0].metrics_port}/metrics"
-        return replace(job, url=cluster.url, topic=self._topic(cluster, work), metrics_url=metrics_url)
+        return replace(
+            job, url=cluster.url, topic=self._topic(cluster, work), metrics_url=messages.metrics_url(cluster)
+        )
 
     def _run_transfers(self, cluster: Cluster, name: str, job: Job) -> Figures:
         self._open_banks().reset()
@@ -430,8 +434,8 @@ class Runs:
         if work.kind == "callers":
             command = module("tallymq.cli.bench.load")
             offer = Offer(
-                cluster.url, "transactions", topic, work.body_bytes, work.in_flight, work.rate, options.seconds,
-                options.warm_up_s,
+                cluster.url, "transactions", topic, work.body_bytes, work.in_flight // work.processes, work.rate,
+                options.seconds, options.warm_up_s, **offer_access(),
             )  # fmt: skip
             # Leave out the fields that have their default, because an earlier release may not know them.
             defaults = {each.name: each.default for each in fields(offer)}
@@ -450,7 +454,8 @@ class Runs:
         else:
             offered = replace(work, records=work.stored) if work.kind == "consume" else work
             command = self._generator(cluster, offered, topic)
-        return run_load(work.name, command, cluster.processes(), limit_s(options.seconds), line, closed=work.rate == 0)
+        timeout_s = limit_s(options.seconds)
+        return run_load(work.name, command, cluster.processes(), timeout_s, line, work.rate == 0, work.processes)
 
     def _generator(self, cluster: Cluster, work: Work, topic: str) -> list[str]:
         return generator(work, cluster.nodes[0].client_address, topic, self.options.seconds, self.options.warm_up_s)

@@ -21,7 +21,7 @@ class Work:
     `in_doubt`: the records to put on the topic first. `light` benchmarks share nodes only with each other, because the
     rest write gigabytes. `long` ones run only on request. `shape`: how a transfer's applications work.
     `rival`: the other system that runs in the baseline's place. `nodes`, and the `clients` among which the callers
-    are divided, count only for the Go library.
+    are divided, count only for the Go library. `processes` divides the callers of the SDK in the same way.
     """
 
     key: str
@@ -44,6 +44,7 @@ class Work:
     rival: str = ""
     nodes: int = 3
     clients: int = 1
+    processes: int = 1
 
     @property
     def is_compared(self) -> bool:
@@ -57,6 +58,7 @@ def transfers(key: str, shape: Shape) -> Work:
     """Return a workload of transfers between two databases. Its baselines are polled outbox tables."""
     parts = {
         f"{shape.callers} {'asyncio task' if shape.is_async else 'thread'}{'s' if shape.callers > 1 else ''}": True,
+        f"in {shape.processes} processes": shape.processes > 1,
         "outbox mode": shape.mode == "outbox",
         "tallymq relay": shape.mode == "relay",
         f"handler with batch={shape.batch}": shape.batch,
@@ -91,6 +93,7 @@ WORKS: Sequence[Work] = (
     *three_ways("transfers", Shape()),
     transfers("transfers-group", Shape(group_commit=100)),
     transfers("transfers-128", Shape(128)),
+    replace(transfers("transfers-processes", Shape(processes=16)), long=True),
     transfers("transfers-async", Shape(is_async=True)),
     transfers("transfers-async-1", Shape(1, is_async=True)),
     transfers("transfers-async-128", Shape(128, is_async=True)),
@@ -108,6 +111,8 @@ WORKS: Sequence[Work] = (
     # Run right after the benchmark that sets its rate, because the machine's speed drifts.
     replace(LARGE, key="half", name=f"{LARGE.name}, half rate", half_of=LARGE.key, baseline=False),
     Work("sdk", "transactions, 1 KiB, 256 callers of the SDK", "callers", in_flight=256),
+    Work("sdk-processes", "transactions, 1 KiB, 16 processes of the SDK", "callers", in_flight=16, processes=16),
+    Work("sdk-1", "transactions, 1 KiB, one caller of the SDK", "callers", light=True),
     Work("unary", "transactions, 1 KiB, 256 in flight, unary calls from Go", "unary", in_flight=256),
     Work("simple", "transactions, 1 KiB, 256 in flight, simple API from Go, any node", "simple", in_flight=256),
     Work("simple-once", "the same with a request_id each", "simple-once", in_flight=256),
@@ -117,6 +122,7 @@ WORKS: Sequence[Work] = (
     replace(GO_SMALL, key="go-small-alone", name=f"{GO_SMALL.name}, one node", nodes=1),
     replace(GO_LARGE, key="go-large-alone", name=f"{GO_LARGE.name}, one node", nodes=1),
     Work("go-fleet", "Go library: transactions, 1 KiB, 128 clients", "go-transactions", in_flight=128, clients=128),
+    Work("go-publish-1", "Go library: publish, 1 KiB, one goroutine", "go-publish"),
     # These download their rivals, so they run only on request. With --no-baseline, they run without the rivals.
     replace(GO_LARGE, rival="rocketmq", long=True),
     replace(GO_PUBLISH, rival="jetstream", long=True),
@@ -130,6 +136,14 @@ WORKS: Sequence[Work] = (
         long=True,
     ),
     Work("go-transfers", "Go library: transfers, 64 goroutines", "go-transfers", light=True, shape=Shape(64)),
+    Work(
+        "go-transfers-processes",
+        "Go library: transfers, 16 processes",
+        "go-transfers",
+        light=True,
+        long=True,
+        shape=Shape(processes=16),
+    ),
     Work("publish", "publish, 1 KiB, frames of 256", "publish", 256, 1024, 8),
     # Shows whether the previous benchmark is limited by its number of frames in flight.
     Work("publish-deep", "publish, 1 KiB, frames of 256, 32 in flight", "publish", 256, 1024, 32),

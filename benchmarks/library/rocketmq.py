@@ -59,7 +59,7 @@ class Rival:
             "latencies_us": [],
             "details": {"failed": failed - failed_before},
         }
-        return figures_of(NAME, summary, used, closed=False, load_average=psutil.getloadavg()[0])
+        return figures_of(NAME, [summary], used, closed=False, load_average=psutil.getloadavg()[0])
 
     def thaw(self) -> None:
         """Let the JVMs run."""

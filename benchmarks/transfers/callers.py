@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import psycopg
 
+from benchmarks.access import client_access
 from benchmarks.transfers.job import ACCOUNTS, DEBIT, Job, Run
 from benchmarks.transfers.sender import ENQUEUE, PUBLISH
 from tallymq import Tally
@@ -45,6 +46,7 @@ def main() -> None:
         def client(is_independent: bool) -> Tally:
             # Earlier releases lack the option.
             options = {"independent_halves": True} if is_independent else {}
+            options |= client_access()
             return stack.enter_context(Tally(job.url, group=f"{job.topic}-send", checker=job.source, **options))
 
         connections = [stack.enter_context(psycopg.connect(job.source)) for _ in range(job.shape.callers)]

@@ -17,6 +17,8 @@ class Shape:
     """How the two applications work. The polled table's receiver commits in groups if `batch` is set."""
 
     callers: int = 16
+    processes: int = 1
+    """The senders among which the callers are divided. With several, only `callers` and the receiver's fields apply."""
     is_async: bool = False
     mode: str = "half"
     """The client's mode, or "relay" for a plain INSERT and `tallymq relay`."""

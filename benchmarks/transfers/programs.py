@@ -74,9 +74,18 @@ class Programs:
 
     def build(self) -> None:
         """Build for all libraries now, instead of at their first use."""
-        self._build_go()
+        self.build_go()
         self._build_java()
         self._build_node()
+
+    def build_go(self) -> Path:
+        """Build the load generator in Go, and return its path."""
+        source = copy_generator(self._root) if self._commit else HERE / "library/load"
+        return build_go(str(source), self._output)
+
+    def python_environment(self) -> dict[str, str]:
+        """Return the environment in which a Python program imports these nodes and this SDK."""
+        return python_environment({"PYTHONPATH": str(self._root / "site")} if self._commit else {})
 
     def pair(self, library: str, job: Job, *, is_ordered: bool) -> tuple[Program, Program]:
         """Return a library's sender and receiver. The job's topic is key-ordered if `is_ordered`."""
@@ -104,14 +113,14 @@ class Programs:
         return spring_pair(class_path, "bank.Load", job, sending, receiving)
 
     def _python(self, job: Job) -> tuple[Program, Program]:
-        environment = python_environment({"PYTHONPATH": str(self._root / "site")} if self._commit else {})
+        environment = self.python_environment()
         return (
             Program(module("benchmarks.transfers.callers"), job.line, environment),
             Program(module("benchmarks.transfers.receiver"), job.line, environment),
         )
 
     def _go(self, job: Job) -> tuple[Program, Program]:
-        command = [str(self._build_go()), f"-address={addresses(job)}", f"-topic={job.topic}"]
+        command = [str(self.build_go()), f"-address={addresses(job)}", f"-topic={job.topic}"]
         sending = "enqueue" if job.shape.mode == "relay" else "debit"
         return (
             Program([*command, f"-database={job.source}", f"-in-flight={job.shape.callers}", sending]),
@@ -126,10 +135,6 @@ class Programs:
             Program([*command, *sending], reports_start=True),
             Program([*command, "receive", addresses(job), job.topic, job.target, pool_size], reports_start=True),
         )
-
-    def _build_go(self) -> Path:
-        source = copy_generator(self._root) if self._commit else HERE / "library/load"
-        return build_go(str(source), self._output)
 
     def _build_java(self) -> str:
         """Return the class path. Maven installs nothing, because its local repository holds only one build."""

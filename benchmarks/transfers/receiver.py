@@ -11,6 +11,7 @@ import time
 
 import psycopg
 
+from benchmarks.access import client_access
 from benchmarks.transfers.job import CREDIT, Job
 from tallymq import AsyncTally, Message, Tally
 
@@ -36,7 +37,7 @@ def consume(job: Job, stopped: threading.Event) -> None:
     def credit_all(messages: list[Message], db: psycopg.Connection) -> None:
         db.cursor().executemany(CREDIT, [(payee(message.body),) for message in messages])
 
-    with Tally(job.url, inbox=job.target) as tally:
+    with Tally(job.url, inbox=job.target, **client_access()) as tally:
         if job.shape.batch:
             tally.consumer(job.topic, group=GROUP, batch=job.shape.batch, concurrency=1)(credit_all)
         elif job.shape.group_commit:
@@ -49,7 +50,7 @@ def consume(job: Job, stopped: threading.Event) -> None:
 
 async def consume_async(job: Job, stopped: threading.Event) -> None:
     """Handle messages on an event loop."""
-    async with AsyncTally(job.url, inbox=job.target) as tally:
+    async with AsyncTally(job.url, inbox=job.target, **client_access()) as tally:
 
         @tally.consumer(job.topic, group=GROUP)
         async def credit(message: Message, db: psycopg.AsyncConnection) -> None:

@@ -17,10 +17,12 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from dataclasses import replace
 
 import psutil
 import psycopg
 
+from benchmarks.access import client_access, https_context
 from benchmarks.transfers.job import ACCOUNTS, DEBIT, HOT_ACCOUNTS, Job, Run
 from tallymq import AsyncTally, Tally
 from tallymq.cli.bench.load.latency import Latencies
@@ -40,9 +42,10 @@ commits: dict[int, float] = {}
 """When each transfer committed, on the clock that the receiver reads too."""
 
 
-def client_options(job: Job) -> dict[str, str]:
+def client_options(job: Job) -> dict[str, object]:
     """Return the client's arguments. Earlier releases have no `mode`."""
-    return {"group": GROUP, "checker": job.source} | ({} if job.shape.mode == "half" else {"mode": job.shape.mode})
+    mode = {} if job.shape.mode == "half" else {"mode": job.shape.mode}
+    return {"group": GROUP, "checker": job.source, **mode, **client_access()}
 
 
 def transfers(job: Job, until: float, taken: list[float]) -> Iterator[tuple[int, dict[str, int]]]:
@@ -150,12 +153,12 @@ def raft_entries(metrics_url: str) -> float:
     """Return the number of entries that a node has applied, over all shards."""
     if not metrics_url:
         return 0.0
-    with urllib.request.urlopen(metrics_url, timeout=30) as reply:
+    with urllib.request.urlopen(metrics_url, timeout=30, context=https_context()) as reply:
         lines = reply.read().decode().splitlines()
     return sum(float(line.split()[1]) for line in lines if line.startswith("tallymq_shard_applied_index"))
 
 
-def measure(job: Job, send: Send, pids: dict[str, int]) -> dict[str, object]:
+def measure(job: Job, send: Send, pids: dict[str, list[int]]) -> dict[str, object]:
     """Warm up, measure, and return the summary that `benchmarks.measure` expects."""
 
     def complete(seconds: float) -> list[float]:
@@ -165,7 +168,7 @@ def measure(job: Job, send: Send, pids: dict[str, int]) -> dict[str, object]:
         return taken
 
     def cpu() -> dict[str, float]:
-        return {"sender": time.process_time()} | {name: cpu_s(pid) for name, pid in pids.items()}
+        return {"sender": time.process_time()} | {name: sum(map(cpu_s, each)) for name, each in pids.items()}
 
     # The first transfers wait for the receiver to start. A warm-up during that time would only build a backlog.
     complete(0.0)
@@ -222,31 +225,46 @@ def delivery_ms(arrivals: list[tuple[int, float]]) -> dict[str, float]:
     return {"to handler p50 ms": statistics.median(delays), "to handler p99 ms": delays[len(delays) * 99 // 100]}
 
 
-def run_in_go(job: Job) -> dict[str, object]:
-    """Measure the sender and the receiver of benchmarks/library/load, and return the summary."""
-
-    def start(kind: str, database: str, goroutines: int) -> subprocess.Popen[str]:
+def start_child(job: Job, *, is_receiver: bool) -> subprocess.Popen[str]:
+    """Start the receiver, or a sender that answers a `Run` on each line. Both end when their stdin is closed."""
+    if job.go_program:
+        kind, database, goroutines = (
+            ("credit", job.target, GO_WORKERS) if is_receiver else ("debit", job.source, job.shape.callers)
+        )
         flags = [f"-address={job.url.removeprefix('tally://')}", f"-topic={job.topic}", f"-database={database}"]
         command = [job.go_program, *flags, f"-in-flight={goroutines}", kind]
-        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    else:
+        command = [sys.executable, "-m", f"benchmarks.transfers.{'receiver' if is_receiver else 'callers'}"]
+    child = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    if not job.go_program:
+        print(job.line, file=child.stdin, flush=True)
+    return child
 
-    with start("credit", job.target, GO_WORKERS) as receiver, start("debit", job.source, job.shape.callers) as sender:
+
+def run_in_children(job: Job) -> dict[str, object]:
+    """Measure senders in processes of their own, and return the summary."""
+    share = replace(job, shape=replace(job.shape, callers=job.shape.callers // job.shape.processes))
+    with ExitStack() as stack:
+        receiver = stack.enter_context(start_child(job, is_receiver=True))
+        stack.callback(receiver.communicate)
+        senders = [stack.enter_context(start_child(share, is_receiver=False)) for _ in range(job.shape.processes)]
 
         def send(until: float) -> list[float]:
-            run = Run((job.topic,), max(0.0, until - time.perf_counter()), job.shape.callers)
-            print(run.line, file=sender.stdin, flush=True)
-            return json.loads(sender.stdout.readline())
+            run = Run((job.topic,), max(0.0, until - time.perf_counter()), share.shape.callers)
+            for sender in senders:
+                print(run.line, file=sender.stdin, flush=True)
+            return [taken for sender in senders for taken in json.loads(sender.stdout.readline())]
 
-        return measure(job, send, {"Go sender": sender.pid, "receiver": receiver.pid, "PostgreSQL": job.database_pid})
+        pids = {"Go sender" if job.go_program else "Python senders": [sender.pid for sender in senders]}
+        return measure(job, send, pids | {"receiver": [receiver.pid], "PostgreSQL": [job.database_pid]})
 
 
 def run_in_python(job: Job) -> dict[str, object]:
     """Measure this process as the sender, and return the summary."""
-    command = [sys.executable, "-m", "benchmarks.transfers.receiver"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as receiver:
-        print(job.line, file=receiver.stdin, flush=True)
+    with start_child(job, is_receiver=True) as receiver:
         with old_snapshot(job), relay(job) as pids, (tasks if job.shape.is_async else threads)(job) as send:
-            summary = measure(job, send, pids | {"receiver": receiver.pid, "PostgreSQL": job.database_pid})
+            others = pids | {"receiver": receiver.pid, "PostgreSQL": job.database_pid}
+            summary = measure(job, send, {name: [pid] for name, pid in others.items()})
         summary["details"] |= delivery_ms(json.loads(receiver.communicate()[0]))
     return summary
 
@@ -254,7 +272,8 @@ def run_in_python(job: Job) -> dict[str, object]:
 def main() -> None:
     """Run the job and print its summary as one line of JSON."""
     job = Job.read()
-    print(json.dumps(run_in_go(job) if job.go_program else run_in_python(job)), flush=True)
+    run = run_in_children if job.go_program or job.shape.processes > 1 else run_in_python
+    print(json.dumps(run(job)), flush=True)
 
 
 if __name__ == "__main__":

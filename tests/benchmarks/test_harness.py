@@ -48,14 +48,14 @@ def used(cpu_s: float = 1.0, busy_s: float = 3.0) -> Used:
 def figures(rate: float = 500.0, **changed: Any) -> Figures:
     """Return the figures of an undisturbed run at `rate` operations per second."""
     summary = {**SUMMARY, "operations": rate * 2, "latencies_us": [[4000, int(rate)], [6000, int(rate)]]}
-    found = figures_of("work", summary, used(busy_s=2.0), closed=True, load_average=1.0)
+    found = figures_of("work", [summary], used(busy_s=2.0), closed=True, load_average=1.0)
     for name, value in changed.items():
         setattr(found, name, value)
     return found
 
 
 def test_figures_are_reported_per_operation_and_per_node() -> None:
-    found = figures_of("work", {**SUMMARY, "latencies_us": [[4000, 1000]]}, used(), closed=True, load_average=1.0)
+    found = figures_of("work", [{**SUMMARY, "latencies_us": [[4000, 1000]]}], used(), closed=True, load_average=1.0)
     assert (found.operations_per_s, found.mb_per_s) == (500.0, 0.5)
     assert (found.cpu_us, found.cpu_us_client, found.cpu_us_servers) == (2000.0, 500.0, [500.0] * 3)
     assert (found.written, found.switches, found.rss_mb) == ([1.5] * 3, [0.2] * 3, [90.0] * 3)
@@ -65,7 +65,7 @@ def test_figures_are_reported_per_operation_and_per_node() -> None:
 
 def test_a_percentile_never_exceeds_the_measured_values() -> None:
     summary = {**SUMMARY, "latencies_us": [[1_000, 980], [100_000, 20]]}
-    found = figures_of("work", summary, used(), closed=True, load_average=1.0)
+    found = figures_of("work", [summary], used(), closed=True, load_average=1.0)
     assert found.p50_ms > found.p50_seen_ms
     assert found.p99_ms == found.p99_seen_ms > 99.5
 

@@ -14,6 +14,7 @@ from benchmarks.compiled import BUILD
 from benchmarks.library import messages
 from benchmarks.works import GO_PIPELINED
 from tallymq import Tally
+from tests.compatibility.releases import VERSION_0_11
 from tests.support.nodes import Cluster
 from tests.support.releases import FIRST_RELEASE
 from tests.support.toolchains import go
@@ -118,6 +119,15 @@ def test_transfers_are_measured_beside_an_outbox_table(tmp_path: Path) -> None:
     assert len(rows) == 2
     for row in rows:
         assert min(row["facts"][name] for name in ("rate / outbox", "Raft entries", "grouped outbox, transfers/s")) > 0
+
+
+@pytest.mark.needs_go
+@pytest.mark.needs_postgres
+@pytest.mark.needs_release
+@pytest.mark.parametrize("key", ["go-publish-1", "sdk-processes", "transfers-processes"])
+def test_a_row_alternates_with_an_earlier_commit(tmp_path: Path, key: str) -> None:
+    (row,) = bench(tmp_path, "--only", key, "--before", VERSION_0_11)
+    assert [run["operations_per_s"] > 0 for run in (*row["repeats"], *row["baseline"])] == [True, True]
 
 
 @pytest.mark.needs_release

@@ -61,7 +61,7 @@ func main() {
 }
 
 func connect(servers, service string) (*tallymq.Client, error) {
-	return tallymq.NewClient(tallymq.Config{
+	return newClient(tallymq.Config{
 		Nodes: strings.Split(servers, ","), Service: service, Timeout: *timeout,
 		Check: func(context.Context, *tallymq.HalfMessage) (tallymq.Decision, error) { return tallymq.Undecided, nil },
 	})

@@ -9,7 +9,7 @@ import (
 	"tallymq.example/tallymq/internal/load"
 )
 
-// This file is left out of a build with an earlier library, which may lack the package.
+// This file is left out of a build with an earlier library that lacks the package.
 func init() {
 	kinds["pipelined"] = func(ctx context.Context) error { return pipelined(ctx, false) }
 	kinds["pipelined-consumed"] = func(ctx context.Context) error { return pipelined(ctx, true) }
@@ -29,7 +29,7 @@ func pipelined(ctx context.Context, isConsumed bool) error {
 		return err
 	}
 	defer sender.Close(ctx)
-	receiver, err := tallymq.NewClient(tallymq.Config{Nodes: strings.Split(*address, ","), Service: "bench-" + *topic})
+	receiver, err := newClient(tallymq.Config{Nodes: strings.Split(*address, ","), Service: "bench-" + *topic})
 	if err != nil {
 		return err
 	}

@@ -49,7 +49,7 @@ func withStore(ctx context.Context, options tallymq.Config, use func(*tallypgx.S
 	}
 	defer pool.Close()
 	options.Nodes = strings.Split(*address, ",")
-	client, err := tallymq.NewClient(options)
+	client, err := newClient(options)
 	if err != nil {
 		return err
 	}
