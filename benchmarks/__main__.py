@@ -44,6 +44,7 @@ def parse() -> argparse.Namespace:
     other = parser.add_mutually_exclusive_group()
     other.add_argument("--commit", default="", help="measure the nodes and the SDK of this git commit instead")
     other.add_argument("--before", type=resolve_commit, metavar="COMMIT", help="alternate with this commit, with TLS")
+    parser.add_argument("--timeout-s", type=int, default=5, help="with --before, the timeout of the loads' calls (5)")
     parser.add_argument("--against", type=Path, default=None, help="a saved run to compare with")
     parser.add_argument("--out", type=Path, default=None, help="where to save this run (build/bench/TIME.json)")
     parser.set_defaults(build=BUILD)
@@ -66,6 +67,7 @@ def objections(options: argparse.Namespace) -> Iterator[str]:
         yield f"--warm-up-s is {options.warm_up_s:g}: it must be a finite number, 0 or more"
     for name, count, least in (
         ("--repeats", options.repeats, 1),
+        ("--timeout-s", options.timeout_s, 1),
         ("--extra-repeats", options.extra_repeats, 0),
         ("--consumed", options.consumed, CONSUMED_MIN),
     ):
@@ -122,7 +124,7 @@ def main() -> int:
     path = options.out or BUILD / time.strftime("%Y%m%dT%H%M%SZ.json", time.gmtime())
     saved = (
         "seconds", "warm_up_s", "idle_s", "repeats", "extra_repeats", "rocketmq_warm_up", "queues", "commit",
-        "consumed", "before",
+        "consumed", "before", "timeout_s",
     )  # fmt: skip
     settings = {name: getattr(options, name) for name in saved}
     with tempfile.TemporaryDirectory(prefix="tallymq-bench-", dir=options.folder) as folder:

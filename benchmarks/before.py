@@ -34,10 +34,8 @@ TARGETS = "go-publish-fleet,go-fleet,sdk-processes,transfers-processes,go-publis
 """The rows that are compared by default."""
 OPERATOR = "operator"
 USER = "bench"
-TIMEOUT_S = 5
-"""The timeout of the loads' calls. The libraries' default would lengthen each warm-up by 25 s."""
-GO_EXPIRY_S = TIMEOUT_S + 5
-PYTHON_EXPIRY_S = TIMEOUT_S + 30
+GO_MARGIN_S = 5
+PYTHON_MARGIN_S = 30
 """A record expires after the call's timeout and the library's margin for clocks."""
 
 
@@ -56,7 +54,7 @@ class Alternating(Runs):
             yield self._tried(work, self._alternate)
 
     def _alternate(self, work: Work) -> Row:
-        expiry_s = GO_EXPIRY_S if work.kind.startswith("go-") else PYTHON_EXPIRY_S
+        expiry_s = self.options.timeout_s + (GO_MARGIN_S if work.kind.startswith("go-") else PYTHON_MARGIN_S)
         self.options.warm_up_s = expiry_s if self._warm_up_s is None else self._warm_up_s
         row = Row(work, facts={"warm-up, s": self.options.warm_up_s, "first expiry, s": expiry_s})
         sides = [self._tree, self._before]
@@ -100,7 +98,7 @@ class Alternating(Runs):
         ):
             key_file = self.folder / "key"
             key_file.write_text(create_user(cluster))
-            os.environ.update(access.variables(cluster.nodes[0].certificates.tls, key_file, TIMEOUT_S))
+            os.environ.update(access.variables(cluster.nodes[0].certificates.tls, key_file, self.options.timeout_s))
             yield cluster
 
 

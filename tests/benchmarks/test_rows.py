@@ -126,7 +126,7 @@ def test_transfers_are_measured_beside_an_outbox_table(tmp_path: Path) -> None:
 @pytest.mark.needs_release
 @pytest.mark.parametrize("key", ["go-publish-1", "sdk-processes", "transfers-processes"])
 def test_a_row_alternates_with_an_earlier_commit(tmp_path: Path, key: str) -> None:
-    (row,) = bench(tmp_path, "--only", key, "--before", VERSION_0_11)
+    (row,) = bench(tmp_path, "--only", key, "--before", VERSION_0_11, "--timeout-s", "60")
     assert [run["operations_per_s"] > 0 for run in (*row["repeats"], *row["baseline"])] == [True, True]
 
 

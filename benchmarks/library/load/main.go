@@ -41,6 +41,9 @@ var (
 	warmUp    = flag.Duration("warm-up", 2*time.Second, "the time before that")
 )
 
+// sentToConnect counts the messages that were sent before a measurement.
+var sentToConnect int
+
 // operation is one unit of work. It returns once the servers have stored its result.
 type operation func(context.Context) error
 
@@ -82,24 +85,29 @@ func transact(ctx context.Context, client *tallymq.Client, message tallymq.Messa
 	return half.Commit(ctx)
 }
 
-func transactions(ctx context.Context) error { return measureClients(ctx, transact) }
+func transactions(ctx context.Context) error { return measureClients(ctx, "bench", transact) }
 
 func publish(ctx context.Context) error {
-	return measureClients(ctx, func(ctx context.Context, client *tallymq.Client, message tallymq.Message) error {
+	return measureClients(ctx, "", func(ctx context.Context, client *tallymq.Client, message tallymq.Message) error {
 		_, err := client.Publish(ctx, message)
 		return err
 	})
 }
 
-func measureClients(ctx context.Context, send func(context.Context, *tallymq.Client, tallymq.Message) error) error {
+func measureClients(ctx context.Context, service string, send func(context.Context, *tallymq.Client, tallymq.Message) error) error {
 	message := tallymq.Message{Topic: *topic, Body: randomBody()}
 	var works []operation
 	for range *clients {
-		client, err := connect(*address, "bench")
+		client, err := connect(*address, service)
 		if err != nil {
 			return err
 		}
 		defer client.Close(ctx)
+		// The clients connect one after another, because a storm of handshakes could outlast a short timeout.
+		if err := send(ctx, client, message); err != nil {
+			return err
+		}
+		sentToConnect++
 		works = append(works, func(ctx context.Context) error { return send(ctx, client, message) })
 	}
 	return measure(ctx, works)
@@ -149,7 +157,7 @@ func measureBy(ctx context.Context, goroutines, operations int, works ...operati
 		"client_cpu_s": cpu.Seconds(),
 		"latencies_us": histogram,
 		"details": map[string]any{
-			"sent": operations * (len(first) + len(early) + len(latencies)), "client's peak MB": peak,
+			"sent": sentToConnect + operations*(len(first)+len(early)+len(latencies)), "client's peak MB": peak,
 			"seconds to connect": connecting.Seconds(),
 		},
 	})
