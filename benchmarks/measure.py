@@ -150,7 +150,7 @@ def start_together(loads: Sequence[subprocess.Popen[str]], line: str) -> None:
 def summary_of(load: subprocess.Popen[str]) -> dict[str, Any]:
     """Read a generator's last line, and wait for its end. Raises RuntimeError if it has failed."""
     assert load.stdout is not None
-    summary: dict[str, Any] = json.loads(load.stdout.readline())
+    summary: dict[str, Any] = json.loads(load.stdout.readline() or "{}")
     load.wait()
     if summary.get("failures"):
         raise RuntimeError(f"{summary['failures']}: {summary['last_failure']}")

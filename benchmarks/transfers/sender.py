@@ -248,6 +248,8 @@ def run_in_children(job: Job) -> dict[str, object]:
         receiver = stack.enter_context(start_child(job, is_receiver=True))
         stack.callback(receiver.communicate)
         senders = [stack.enter_context(start_child(share, is_receiver=False)) for _ in range(job.shape.processes)]
+        for sender in senders:
+            stack.callback(sender.stdin.close)  # All end at once, instead of one after another.
 
         def send(until: float) -> list[float]:
             run = Run((job.topic,), max(0.0, until - time.perf_counter()), share.shape.callers)
