@@ -44,7 +44,7 @@ def parse() -> argparse.Namespace:
     other = parser.add_mutually_exclusive_group()
     other.add_argument("--commit", default="", help="measure the nodes and the SDK of this git commit instead")
     other.add_argument("--before", type=resolve_commit, metavar="COMMIT", help="alternate with this commit, with TLS")
-    parser.add_argument("--timeout-s", type=int, default=5, help="with --before, the timeout of the loads' calls (5)")
+    parser.add_argument("--timeout-s", type=int, default=10, help="with --before, the timeout of the loads' calls (10)")
     parser.add_argument("--against", type=Path, default=None, help="a saved run to compare with")
     parser.add_argument("--out", type=Path, default=None, help="where to save this run (build/bench/TIME.json)")
     parser.set_defaults(build=BUILD)

@@ -58,7 +58,7 @@ def transfers(key: str, shape: Shape) -> Work:
     """Return a workload of transfers between two databases. Its baselines are polled outbox tables."""
     parts = {
         f"{shape.callers} {'asyncio task' if shape.is_async else 'thread'}{'s' if shape.callers > 1 else ''}": True,
-        f"in {shape.processes} processes": shape.processes > 1,
+        f"divided among {shape.processes} processes": shape.processes > 1,
         "outbox mode": shape.mode == "outbox",
         "tallymq relay": shape.mode == "relay",
         f"handler with batch={shape.batch}": shape.batch,

@@ -14,6 +14,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"log/slog"
 	"maps"
 	"os"
 	"slices"
@@ -28,6 +29,8 @@ import (
 
 // latencyStep is the resolution of the reported latencies, which keeps the histogram small.
 const latencyStep = 10 * time.Microsecond
+
+const connectingMax = 16
 
 var (
 	address   = flag.String("address", "127.0.0.1:7070", "the servers, as host:port, separated by commas")
@@ -96,20 +99,24 @@ func publish(ctx context.Context) error {
 
 func measureClients(ctx context.Context, service string, send func(context.Context, *tallymq.Client, tallymq.Message) error) error {
 	message := tallymq.Message{Topic: *topic, Body: randomBody()}
+	slog.SetLogLoggerLevel(slog.LevelError)
 	var works []operation
+	// Only a few clients connect at a time, because a storm of handshakes could outlast a short timeout.
+	var starting errgroup.Group
+	starting.SetLimit(connectingMax)
 	for range *clients {
 		client, err := connect(*address, service)
 		if err != nil {
 			return err
 		}
 		defer client.Close(ctx)
-		// The clients connect one after another, because a storm of handshakes could outlast a short timeout.
-		if err := send(ctx, client, message); err != nil {
-			return err
-		}
-		sentToConnect++
+		starting.Go(func() error { return send(ctx, client, message) })
 		works = append(works, func(ctx context.Context) error { return send(ctx, client, message) })
 	}
+	if err := starting.Wait(); err != nil {
+		return err
+	}
+	sentToConnect = len(works)
 	return measure(ctx, works)
 }
 
