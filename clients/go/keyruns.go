@@ -56,8 +56,8 @@ type backlog struct {
 	byKey map[uint64]*keyRun
 }
 
-// claimKey cancels the older of two runs of a key, whose lease must have ended.
-func (b *backlog) claimKey(run *keyRun) {
+// takeOverKey cancels the older of two runs of a key, whose lease must have ended.
+func (b *backlog) takeOverKey(run *keyRun) {
 	other := b.byKey[run.keyHash]
 	if run.isCancelled || other == run {
 		return

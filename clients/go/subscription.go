@@ -188,7 +188,7 @@ func (k *consumer) hold(batch *pb.Delivery, r *reporter, s *subscription) {
 		s.records, s.bytes = s.records-1, s.bytes-w.size
 		if k.options.KeyRuns && batch.OrderedByKey && !isAbandoned {
 			w.run = s.runOf(w.leased, keyHash(string(record.Key)))
-			k.backlog.claimKey(w.run)
+			k.backlog.takeOverKey(w.run)
 		} else {
 			w.run = &keyRun{isCancelled: isAbandoned}
 		}

@@ -355,7 +355,7 @@ class Consumer:
             return
         try:
             with self._blocked.trying(worker.bound, [suspect]):
-                await worker.try_claim(suspect.message)
+                await worker.try_insert(suspect.message)
         except Blocked:
             # No crash can use its attempt now, so its outcome need not be awaited.
             suspect.suspect = False

@@ -26,9 +26,9 @@ from tallymq._consume.lazy_results import require_done
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.steps import Plain
 from tallymq._inbox.bound import LONG, Blocked, Bound
-from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import HandlerTimeout, Inbox
 from tallymq._inbox.key_locks import SplitBatch
+from tallymq._inbox.rows import probe_inbox
 from tallymq._inbox.sql.key_locks import probe_key_locks
 from tallymq.exceptions import ClosedError, StaleAttempt
 from tallymq.types import Decline, Message, Postpone
@@ -442,23 +442,23 @@ class Worker:
         """Raise the driver's error if the table of key locks is missing."""
         await self._run(lambda _inbox, _dialect: probe_key_locks(), commit=False)
 
-    async def try_claim(self, message: Message) -> None:
-        """Claim a message and roll back. Raises Blocked, StaleAttempt and the driver's error."""
+    async def try_insert(self, message: Message) -> None:
+        """Record a message and roll back. Raises Blocked, StaleAttempt and the driver's error."""
 
-        def claim(inbox: Inbox, dialect: str) -> Plain:
-            yield from inbox.claims(dialect, [message])
+        def record(inbox: Inbox, dialect: str) -> Plain:
+            yield from inbox.record(dialect, [message])
 
-        await self._run(claim, commit=False)
+        await self._run(record, commit=False)
 
-    async def probe_claim(self, template: Message) -> BaseException | None:
-        """Return the error that would keep any message like `template` from being claimed now, or None.
+    async def probe_insert(self, template: Message) -> BaseException | None:
+        """Return the error that would keep any message like `template` from being recorded now, or None.
 
-        This claims a made-up message and rolls back. That distinguishes a database that is unreachable, read-only or
+        This records a made-up message and rolls back. That distinguishes a database that is unreachable, read-only or
         missing the client's tables from a problem with one message, such as another consumer holding its row.
         """
         probe = replace(template, id=secrets.token_hex(16), outbox_id="", key_hash=secrets.randbits(63))
         try:
-            await self.try_claim(probe)
+            await self.try_insert(probe)
         except StaleAttempt:
             # The database answered.
             return None

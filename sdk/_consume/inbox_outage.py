@@ -44,8 +44,8 @@ WARN_S = 300.0
 """Interval between warnings during an outage."""
 PROBE_S_MAX = 2.0
 """A slower probe shows an outage: a pool that cannot connect keeps its callers waiting instead of failing them."""
-CLAIM_FAILURES_MAX = 3
-"""An attempt fails once its message could not be claimed this often although the database was reachable."""
+INSERT_FAILURES_MAX = 3
+"""An attempt fails once its message could not be recorded this often although the database was reachable."""
 FREE_LOSSES_MAX = 4
 """How many connections may break while a message is being handled before that message must run alone."""
 TRACKED_MESSAGES_MAX = 65_536
@@ -148,10 +148,10 @@ class InboxOutage:
             except Exception as error:
                 refused += 1
                 self._is_cut_off &= not worker.reached_handler
-                if worker.reached_handler or refused == CLAIM_FAILURES_MAX:
+                if worker.reached_handler or refused == INSERT_FAILURES_MAX:
                     raise
                 log.info(
-                    "Could not claim %d messages of %s: %s", len(messages), self._spec.topic, describe_error(error)
+                    "Could not record %d messages of %s: %s", len(messages), self._spec.topic, describe_error(error)
                 )
             else:
                 self._is_cut_off = False
@@ -192,10 +192,10 @@ class InboxOutage:
             raise HandlingCancelled
 
     async def _require_connection(self, worker: Worker, template: Message) -> None:
-        """Raise NoConnection unless the worker can claim messages, as it can if only its kept connection was broken."""
+        """Raise NoConnection unless the worker can record messages, as it can if only its kept connection broke."""
         self._probing[worker] = monotonic()
         try:
-            error = await worker.probe_claim(template)
+            error = await worker.probe_insert(template)
         finally:
             del self._probing[worker]
         if error is not None:
@@ -208,7 +208,7 @@ class InboxOutage:
             raise NoConnection
 
     async def reconnect(self, worker: Worker, template: Message) -> None:
-        """After NoConnection, return once the worker can claim messages like `template`, or the consumer closes."""
+        """After NoConnection, return once the worker can record messages like `template`, or the consumer closes."""
         retries = 0
         is_read_only = False
         while True:
@@ -221,7 +221,7 @@ class InboxOutage:
                 retries = -1
             if self._is_closing:
                 return
-            if (error := await worker.probe_claim(template)) is None:
+            if (error := await worker.probe_insert(template)) is None:
                 break
             self._warn(_UNREACHABLE, error)
             retries += 1

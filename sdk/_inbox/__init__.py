@@ -2,7 +2,7 @@
 
 Start with `inbox`, which runs one worker's transactions.
 
-- `claim` inserts a transaction's rows before the handler is called. `copies` says which rows a message has.
+- `rows` inserts a transaction's rows before the handler is called. `copies` says which rows a message has.
 - `horizon` refuses a message whose row may have been pruned.
 - `key_locks` stores each key's highest fencing token, which stops a consumer that has lost its lease.
 - `bound` limits the wait for those rows, and `keepalive` has PostgreSQL free the rows of a lost machine.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from tallymq._db.steps import Plain, Statement, number
-from tallymq._inbox.claim import Stored
+from tallymq._inbox.rows import Stored
 from tallymq.proto.derived_ids import derived_hash
 from tallymq.types import Message
 
@@ -33,8 +33,8 @@ class _Content(NamedTuple):
 def rows_of(messages: Sequence[Message]) -> list[tuple[str, Stored]]:
     """Return the id and the position of each inbox row to insert for these messages.
 
-    An outbox or a handler that lost its progress sends a message again under a new id, so the outbox id is claimed too.
-    The message id is claimed as well. Stored data: the inbox rows of older consumers have only that.
+    An outbox or a handler that lost its progress sends a message again under a new id, so the outbox id is recorded
+    too. The message id is recorded as well. Stored data: the inbox rows of older consumers have only that.
     """
     rows: list[tuple[str, Stored]] = [(each.inbox_id, each) for each in messages]
     rows += [(each.outbox_id, _Content.of(each) if each.is_derived else each) for each in messages if each.outbox_id]

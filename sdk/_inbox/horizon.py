@@ -62,16 +62,17 @@ class Horizon:
         self._read_ms = self._warned_ms = 0
 
     def check(
-        self, dialect: str, messages: Sequence[Delivered], claimed_ms: int, *, may_restart: bool
+        self, dialect: str, messages: Sequence[Delivered], inserted_ms: int, *, may_restart: bool
     ) -> Generator[Statement, Rows, bool]:
         """Verify that messages without an inbox row are newer than the horizon, and so are really new.
 
-        Call this after a claim that began at `claimed_ms` and found no earlier rows. Raises Pruned, or SplitBatch for a
-        batch.
+        Call this after an insert that began at `inserted_ms` and found no earlier rows. Raises Pruned, or SplitBatch
+        for a batch.
 
-        Return whether the caller must roll back and claim again, this time without `may_restart`. On MySQL, reading the
-        horizons takes the snapshot that the handler would then read from. The second claim finds them cached, unless it
-        is very slow. Only then are they read with a lock, which keeps a pruner waiting until the handler ends.
+        Return whether the caller must roll back and insert again, this time without `may_restart`. On MySQL, reading
+        the horizons takes the snapshot that the handler would then read from. The second insert finds them cached,
+        unless it is very slow. Only then are they read with a lock, which keeps a pruner waiting until the handler
+        ends.
         """
         has_read = False
         for message in messages:
@@ -80,18 +81,18 @@ class Horizon:
                 # The handler that published this message ran again in a repair. The inbox row that matters is the row
                 # of the copy that its first run published.
                 time_ms = min(time_ms, max(message.repeat.repair_ms, message.replay_epoch))
-            if time_ms > claimed_ms - YOUNG_MS:
+            if time_ms > inserted_ms - YOUNG_MS:
                 continue
-            if not 0 <= now_ms() - self._read_ms < pruning.HORIZON_CACHED_MS and self._read_ms != claimed_ms:
+            if not 0 <= now_ms() - self._read_ms < pruning.HORIZON_CACHED_MS and self._read_ms != inserted_ms:
                 self._before_ms = yield from pruning.horizons_for_consumer(
                     dialect, self._group, self._topic, avoids_snapshot=not may_restart
                 )
-                self._read_ms = claimed_ms
+                self._read_ms = inserted_ms
                 has_read = True
             if time_ms < self._before_ms.get(message.queue, 0):
                 if len(messages) > 1:
                     raise SplitBatch
-                self._warn(message, claimed_ms)
+                self._warn(message, inserted_ms)
                 raise Pruned(REASON)
         return has_read and may_restart and dialect == "mysql"
 

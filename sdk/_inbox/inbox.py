@@ -27,13 +27,13 @@ from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
 from tallymq._inbox import bound as bounds
 from tallymq._inbox.causes import Cause, Held
-from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.copies import rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
 from tallymq._inbox.keepalive import KeepaliveRefused
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
 from tallymq._inbox.late_use import HandlerGuard, Lockout
 from tallymq._inbox.read_only import ClosedConnections, is_on_replica
+from tallymq._inbox.rows import InboxRows
 from tallymq._inbox.session import Session
 from tallymq._inbox.sql import pruning
 from tallymq._inbox.sql.probes import probes_of
@@ -154,10 +154,10 @@ class Inbox:
         self._session = Session("")
         self._last_database = ""
         """On MySQL, the default database in the last handler's transaction. A pool's next connection may differ."""
-        self._claim = InboxClaim(group)
+        self._rows = InboxRows(group)
         self._cause = Cause()
-        self._progress: tuple[InboxClaim, int] | None = None
-        """The last successful claim, and how many calls have begun under it."""
+        self._progress: tuple[InboxRows, int] | None = None
+        """The last successful insert, and how many calls have begun after it."""
         self._expects_rollbacks = False
         """Whether the handler has rolled back before, and so gets a savepoint for each call."""
         self._duplicates: set[str] = set()
@@ -181,7 +181,7 @@ class Inbox:
         """How many deadlocks and serialization failures this worker has retried."""
 
     def handle(self, messages: Sequence[Message], *calls: Call) -> Any:  # noqa: ANN401 - a bool or an awaitable of one
-        """Claim the messages and run `call(db)` in one transaction. Return False if they were handled before.
+        """Record the messages and run `call(db)` in one transaction. Return False if they were handled before.
 
         There is one call for all messages, or one call for each. Raises EndedByHandler if there are several calls and
         the handler may commit.
@@ -210,7 +210,7 @@ class Inbox:
 
         def body(adapter: Adapter, connection: object, *, may_restart: bool) -> Flow[bool]:
             nonlocal is_new
-            is_new = yield from execute(adapter, connection, self.claims(adapter.dialect, messages))
+            is_new = yield from execute(adapter, connection, self.record(adapter.dialect, messages))
             if not is_new:
                 yield from execute(adapter, connection, self._skip(adapter.dialect, messages[0]))
                 return True
@@ -250,9 +250,9 @@ class Inbox:
     def _apply(
         self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]
     ) -> Flow[None]:
-        """Make the calls for messages that are claimed, and raise unless the transaction may commit."""
+        """Make the calls for messages that are recorded, and raise unless the transaction may commit."""
         if self._may_be_abandoned:
-            self.terminate = termination_of(adapter.dialect, self._session.id, self._claim, messages[0].inbox_id)
+            self.terminate = termination_of(adapter.dialect, self._session.id, self._rows, messages[0].inbox_id)
         if has_cursor := len(calls) > 1 and adapter.dialect == "postgresql":
             yield adapter.execute(connection, steps.Statement(forbid_commit(_GROUP_CURSOR)))
         guard = yield from self._call(adapter, connection, messages, calls)
@@ -269,12 +269,12 @@ class Inbox:
             yield adapter.execute(connection, steps.Statement(f"CLOSE {_GROUP_CURSOR}"))
 
     def _confirm(self, adapter: Adapter, connection: object, messages: Sequence[Message], guard: Guard) -> Flow[None]:
-        """After the handler, raise unless the claim still holds and no watermark makes a delivery stale."""
+        """After the handler, raise unless the inbox row is still there and no watermark makes a delivery stale."""
         dialect = adapter.dialect
         columns = self.key_locks.watermarks.columns(dialect)
         try:
             # The rows were inserted together, so confirming one row confirms them all.
-            found = yield from self._claim.confirm(adapter, connection, messages[0].inbox_id, guard, columns)
+            found = yield from self._rows.confirm(adapter, connection, messages[0].inbox_id, guard, columns)
         except Exception as error:
             self.key_locks.watermarks.explain(dialect, error)
             raise
@@ -288,7 +288,7 @@ class Inbox:
         Log an error if the handler of a single message had committed before it failed.
         """
         may_have_committed = is_group or self._may_have_committed
-        if may_have_committed and (yield from self._take_back_committed_claims(messages)):
+        if may_have_committed and (yield from self._take_back_committed_rows(messages)):
             if is_group:
                 raise EndedByHandler from error
             log.error(_FAILED_AFTER_COMMIT, self._group, messages[0].id, type(error).__name__)
@@ -312,7 +312,7 @@ class Inbox:
                         yield from guard.transaction.flush(is_last=False)
                         self._between_calls()
                         adapter.expire(connection)
-                    self._progress = (self._claim, number + 1)
+                    self._progress = (self._rows, number + 1)
                     self._set_cause(messages, number)
                     yield from guard.call(partial(call, connection))
                     self._cause.end_call()
@@ -377,7 +377,7 @@ class Inbox:
                 "The inbox row of a duplicate cannot be renewed. To prune safely, grant UPDATE on tallymq_inbox"
             )
 
-    def _take_back_committed_claims(self, messages: Sequence[Message]) -> Flow[bool]:
+    def _take_back_committed_rows(self, messages: Sequence[Message]) -> Flow[bool]:
         """After a failure, return whether the handler has really committed, out of the guard's sight.
 
         Such a commit has also committed the inbox rows of messages whose call had not begun. Those rows are deleted, so
@@ -385,11 +385,11 @@ class Inbox:
         """
         if self._progress is None:
             return False
-        claim, begun = self._progress
+        rows, begun = self._progress
 
         def body(adapter: Adapter, connection: object) -> Flow[bool]:
-            if has_committed := (yield from execute(adapter, connection, claim.has_row(messages[0].inbox_id))):
-                yield from execute(adapter, connection, claim.delete([name for name, _ in rows_of(messages[begun:])]))
+            if has_committed := (yield from execute(adapter, connection, rows.has_row(messages[0].inbox_id))):
+                yield from execute(adapter, connection, rows.delete([name for name, _ in rows_of(messages[begun:])]))
             return has_committed
 
         with suppress(Exception):
@@ -417,28 +417,28 @@ class Inbox:
             except Exception as error:  # noqa: BLE001 - the connection is discarded either way
                 _log_not_closed(error)
 
-    def claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
+    def record(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
         """Insert the inbox rows and lock the keys. Return whether all are new.
 
         Raises Blocked, SplitBatch and StaleAttempt.
         """
         probes = probes_of(self._group, self._topic, messages)
-        return self._bound.run(dialect, self._claims(dialect, messages), is_first=True, probes=probes)
+        return self._bound.run(dialect, self._record(dialect, messages), is_first=True, probes=probes)
 
-    def _claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
+    def _record(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
         named = rows_of(messages)
         self._session = Session(dialect, needs_id=self._may_be_abandoned, presumed_database=self._last_database)
-        self._claim = InboxClaim(self._group, self._session)
+        self._rows = InboxRows(self._group, self._session)
         if dialect == "postgresql" and len(messages) == 1 and messages[0].attempt_token:
-            insert = self._claim.insert_on_postgresql(named)
+            insert = self._rows.insert_on_postgresql(named)
             may_commit = self._policy_for(messages).only_watches
             return (
-                yield from self.key_locks.take_with_claim(
+                yield from self.key_locks.take_with_insert(
                     messages[0], insert, len(named), self._session, may_commit=may_commit
                 )
             )
-        claimed = yield from self._claim.insert(dialect, named)
-        first = _all_new(messages, claimed - (len(named) - len(messages)))
+        new_count = yield from self._rows.insert(dialect, named)
+        first = _all_new(messages, new_count - (len(named) - len(messages)))
         if first:
             yield from self.key_locks.take(dialect, messages, self._session)
         return first
@@ -447,7 +447,7 @@ class Inbox:
         self, dialect: str, messages: Sequence[Message], *, may_restart: bool
     ) -> Generator[steps.Statement, steps.Rows, bool]:
         """Raise Pruned if a message may only seem new. Return whether to restart: see `Horizon.check`."""
-        must_restart = yield from self._horizon.check(dialect, messages, self._claim.time_ms, may_restart=may_restart)
+        must_restart = yield from self._horizon.check(dialect, messages, self._rows.time_ms, may_restart=may_restart)
         if may_restart and dialect == "mysql" and self._read_ahead is not None:
             must_restart |= yield from self._read_ahead(messages)
         return must_restart
@@ -457,7 +457,7 @@ class Inbox:
         ids = [name for name in (duplicate.inbox_id, duplicate.outbox_id) if name]
         self._older_rows = yield from pruning.older_than(self._group, ids, time_of(duplicate))
         yield from warn_if_different(self._group, duplicate)
-        yield from self._claim.replicate_reads(dialect, duplicate)
+        yield from self._rows.replicate_reads(dialect, duplicate)
 
     def _in_transaction(self, body: Body, policy: Policy | None = None) -> Flow[bool]:
         """Run `body` in a transaction, and commit if it returns True. Retry after a conflict.
@@ -523,7 +523,7 @@ class Inbox:
     def _discard(self, adapter: Adapter, connection: object, cause: BaseException) -> Flow[type[ConnectionLost] | None]:
         """Roll back after an error and give the connection up. Return the error to raise if it was of no use.
 
-        A blocked claim keeps the connection, because no handler has used it, and hundreds of such claims may follow.
+        A blocked insert keeps the connection, because no handler has used it, and hundreds of such inserts may follow.
         A handler that has postponed its message keeps it too.
         """
         try:
@@ -584,11 +584,11 @@ def _may_retry(error: Exception) -> bool:
     return not isinstance(error, (ConnectionLost, *_VERDICTS)) and errors.is_conflict(error)
 
 
-def _all_new(messages: Sequence[Message], claimed: int) -> bool:
+def _all_new(messages: Sequence[Message], new_count: int) -> bool:
     """Return whether all messages are new. Raises SplitBatch for a batch in which some are not."""
-    if claimed != len(messages) > 1:
+    if new_count != len(messages) > 1:
         raise SplitBatch
-    return claimed == len(messages)
+    return new_count == len(messages)
 
 
 def _log_not_closed(error: Exception) -> None:

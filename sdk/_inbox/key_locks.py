@@ -48,16 +48,16 @@ class KeyLocks:
             raise self._stale(messages)
         self._count(wanted)
 
-    def take_with_claim(
-        self, message: Message, claim: Locking, row_count: int, session: Session, *, may_commit: bool
+    def take_with_insert(
+        self, message: Message, insert: Locking, row_count: int, session: Session, *, may_commit: bool
     ) -> Generator[Statement, Rows, bool]:
-        """On PostgreSQL, run `claim` and lock the key at once. Return False for a duplicate. Raises StaleAttempt.
+        """On PostgreSQL, run `insert` and lock the key at once. Return False for a duplicate. Raises StaleAttempt.
 
         Args:
             may_commit: Whether the handler may commit by itself, after which no test could stop it.
         """
         wanted = _tokens_of([message])
-        locked = yield from key_locks.take_with_claim(self._group, self._topic, wanted[0], claim, row_count, session)
+        locked = yield from key_locks.take_with_insert(self._group, self._topic, wanted[0], insert, row_count, session)
         if locked is None:
             return False
         is_stale = locked.is_stale

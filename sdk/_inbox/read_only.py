@@ -23,11 +23,11 @@ def is_on_replica(adapter: Adapter, connection: object, error: BaseException, *,
     if not has_called:
         return True
     if adapter.dialect != "mysql":
-        # The claim has succeeded, and only MySQL can turn read-only during a transaction.
+        # The insert has succeeded, and only MySQL can turn read-only during a transaction.
         return False
     try:
         found = yield adapter.execute(connection, Statement("SELECT @@GLOBAL.read_only"))
-    except Exception:  # noqa: BLE001 - an ORM may refuse statements after an error; the next claim then finds out
+    except Exception:  # noqa: BLE001 - an ORM may refuse statements after an error; the next insert then finds out
         return True
     return text(found.rows[0][0]) not in {"0", "OFF"}
 

@@ -20,7 +20,7 @@ _ID = {
 class Session:
     """The session of one transaction, as it was before the handler. The next one may get another pooled connection.
 
-    A statement of the claim appends `columns` to its own, and passes its row to `note`.
+    A statement of the insert appends `columns` to its own, and passes its row to `note`.
 
     Args:
         needs_id: Whether another connection may have to end the transaction.
@@ -66,7 +66,7 @@ class Session:
         return inserted
 
     def read(self) -> Plain:
-        """Ask in a statement of its own, if no statement of the claim has returned a row."""
+        """Ask in a statement of its own, if no statement of the insert has returned a row."""
         if self._wanted:
             found = yield Statement(f"SELECT {', '.join(self._wanted.values())}")
             self.note(found.rows[0])

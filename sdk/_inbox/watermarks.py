@@ -1,7 +1,7 @@
 """Decides when a worker reads the watermark of a delivery's queue: before the handler, or after it.
 
 Either is a later statement than the one that locked the key. After the handler the read costs no round trip, because it
-joins the query that confirms the claim. MySQL always reads then: see `sql.key_locks`.
+joins the query that confirms the insert. MySQL always reads then: see `sql.key_locks`.
 
 On PostgreSQL a handler may have set a role or a search path under which the table cannot be read. So a worker reads
 before the handler until it has seen a handler leave both alone, and for good once it has seen one change either.
@@ -43,7 +43,7 @@ class Watermarks:
         self._deferred = deliveries
 
     def columns(self, dialect: str) -> Statement:
-        """Return what to append to the columns of the query that confirms the claim."""
+        """Return what to append to the columns of the query that confirms the insert."""
         namespace = f", {NAMESPACE[dialect]}" if dialect == "postgresql" else ""
         if len(self._deferred) != 1:
             return Statement(namespace)
@@ -61,7 +61,7 @@ class Watermarks:
 
         Args:
             namespace: That of the session before the handler.
-            found: The values of `columns`. Empty if the claim was confirmed without a query.
+            found: The values of `columns`. Empty if the insert was confirmed without a query.
         """
         if dialect == "postgresql" and (found or self._deferred):
             is_kept = bool(found) and text(found[0]) == namespace

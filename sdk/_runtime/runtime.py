@@ -31,9 +31,9 @@ from tallymq._db.identity import Identity
 from tallymq._db.sources import Source
 from tallymq._db.status import StatusSql
 from tallymq._db.tables import probe
-from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import Sender
 from tallymq._inbox.keepalive import Keepalive
+from tallymq._inbox.rows import probe_inbox
 from tallymq._outbox import kept_upkeep
 from tallymq._outbox.fallback import Outbox
 from tallymq._outbox.rows import probe_outbox

@@ -15,7 +15,7 @@ from tallymq._base.metrics_server import MetricsServer
 from tallymq._base.tasks import stop_tasks
 from tallymq._db.reach import require_primary
 from tallymq._db.steps import Plain, Rows, Statement
-from tallymq._inbox.claim import probe_inbox
+from tallymq._inbox.rows import probe_inbox
 from tallymq._inbox.sql.pruning import horizons_for_consumer
 from tallymq._relay.database import Database
 from tallymq._runtime.runtime import Runtime

@@ -26,9 +26,9 @@ from tallymq._db.steps import now_ms
 from tallymq._db.visibility import Unreadable
 from tallymq._inbox.bound import Blocked, Bound
 from tallymq._inbox.causes import Cause, Held
-from tallymq._inbox.claim import InboxClaim, RolledBack
 from tallymq._inbox.horizon import Horizon, Pruned, time_of
 from tallymq._inbox.keepalive import KeepaliveRefused
+from tallymq._inbox.rows import InboxRows, RolledBack
 from tallymq._inbox.sql import blockers, pruning
 from tallymq.celery.options import Start, Transactional, options_of
 from tallymq.celery.payloads import BLOCKED_DELAY_MS, BLOCKED_REASON, PLACE, Place
@@ -98,9 +98,11 @@ class InboxTask(Task):  # type: ignore[misc]
             raise ConfigurationError(f'{self.name} is an InboxTask, which needs the transport option "transactional".')
         # A direct call, an eager one and a broadcast have no place, and are never repeated.
         place = (self.request.properties or {}).get(PLACE)
-        claim = None if place is None else _Claim(self, options.namespace, Place(*place), self._bound_in(database))
+        delivery = (
+            None if place is None else _Delivery(self, options.namespace, Place(*place), self._bound_in(database))
+        )
         try:
-            result = self._until_settled(database, claim, call)
+            result = self._until_settled(database, delivery, call)
         except Blocked as error:
             advice = blockers.advice(error.dialect, [])
             log.warning("Task %s[%s] waits, because %s. %s", self.name, self.request.id, BLOCKED_REASON, advice)
@@ -108,12 +110,12 @@ class InboxTask(Task):  # type: ignore[misc]
         except Held as error:
             raise Reject(str(error), requeue=False) from None
         except Retry:
-            if claim is not None:
-                claim.note_retry(database)
+            if delivery is not None:
+                delivery.note_retry(database)
             raise
         except Exception as error:
             is_final = isinstance(error, Reject | ConfigurationError) and not isinstance(error, Unreadable)
-            if claim is None or claim.has_called or is_final:
+            if delivery is None or delivery.has_called or is_final:
                 raise
             # The task's own retries cannot apply, since it has not started.
             raise Reject(error, requeue=True) from error
@@ -126,11 +128,11 @@ class InboxTask(Task):  # type: ignore[misc]
             self._row_bound = Bound(database.client()._keepalive)
         return self._row_bound
 
-    def _until_settled(self, database: Transactional, claim: _Claim | None, call: Callable[[], object]) -> object:
+    def _until_settled(self, database: Transactional, delivery: _Delivery | None, call: Callable[[], object]) -> object:
         duplicates: set[str] = set()
         for _repeat in range(REPEATS_MAX):
             try:
-                return self._in_transaction(database, claim, partial(self._guarded, database, call, duplicates))
+                return self._in_transaction(database, delivery, partial(self._guarded, database, call, duplicates))
             except _Restart, KeepaliveRefused:
                 continue
             except _Repeat as repeat:
@@ -139,7 +141,7 @@ class InboxTask(Task):  # type: ignore[misc]
         raise RolledBack("it has rolled back for another duplicate key each time")
 
     def _in_transaction(
-        self, database: Transactional, claim: _Claim | None, call: Callable[[object], tuple[object, Guard | None]]
+        self, database: Transactional, delivery: _Delivery | None, call: Callable[[object], tuple[object, Guard | None]]
     ) -> object:
         request = self.request
         start: Start = "eager" if request.is_eager else "call" if request.called_directly else "delivery"
@@ -147,10 +149,10 @@ class InboxTask(Task):  # type: ignore[misc]
             token = _db.set(db)
             try:
                 guarded = partial(call, db)
-                if claim is not None:
+                if delivery is not None:
                     self._check_key_once(db)
-                    until_committed.enter_context(claim.cause.on(db))
-                    outcome = claim.run_once(db, guarded)
+                    until_committed.enter_context(delivery.cause.on(db))
+                    outcome = delivery.run_once(db, guarded)
                     adapter = adapter_of(db)
                     until_committed.callback(sync, drive(adapter, db, unsynced_file(adapter.dialect)))
                     return outcome
@@ -162,7 +164,7 @@ class InboxTask(Task):  # type: ignore[misc]
                 _db.reset(token)
 
     def _check_key_once(self, db: object) -> None:
-        """On MySQL, make the task wait while the inbox would take a duplicate. Other databases refuse the claim."""
+        """On MySQL, make the task wait while the inbox would take a duplicate. Other databases refuse the insert."""
         adapter = adapter_of(db)
         if self._has_checked_key or adapter.dialect != "mysql":
             return
@@ -205,7 +207,7 @@ class _Repeat(Exception):
 
 
 class _Restart(Exception):
-    """The claim must start over in a new transaction, with a new snapshot: see `Horizon.check`."""
+    """The insert must start over in a new transaction, with a new snapshot: see `Horizon.check`."""
 
 
 def _outcome_of(call: Callable[[], object]) -> object:
@@ -222,7 +224,7 @@ def _outcome_of(call: Callable[[], object]) -> object:
     return result
 
 
-class _Claim:
+class _Delivery:
     """The inbox rows of one delivery.
 
     The task's row decides whether it runs, because Celery sends the next task of a chain again, as a new message, when
@@ -243,7 +245,7 @@ class _Claim:
         has_origin = task_id == request.id
         self._origin = self._key_of(origin, place.replay_epoch) if has_origin else ""
         self._cause_id = self._key_of(origin if has_origin else request.id, replay_epoch=0)
-        self._rows = InboxClaim(group)
+        self._rows = InboxRows(group)
         self._horizon = Horizon(group, place.topic)
         self._may_restart = True
         self.has_called = False
@@ -324,8 +326,8 @@ class _Claim:
         try:
             if drive(adapter, db, check):
                 self._may_restart = False
-                # The horizons count as fresh for the claim that has read them, however long it takes.
-                self._rows = InboxClaim(self._group)
+                # The horizons count as fresh for the insert that has read them, however long it takes.
+                self._rows = InboxRows(self._group)
                 raise _Restart
         except Pruned as error:
             raise Reject(str(error), requeue=False) from None
@@ -363,7 +365,7 @@ class _Claim:
         return not isinstance(backend, DisabledBackend) and bool(backend.persistent)
 
     def _save(self, outcome: object) -> None:
-        """Keep the outcome before the commit, for the delivery after a crash. The claim keeps other deliveries out."""
+        """Keep the outcome before the commit, for the delivery after a crash. The insert keeps other deliveries out."""
         task = self._task
         request = self._task.request
         is_passed_on = request.chain or request.callbacks or request.chord

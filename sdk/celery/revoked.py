@@ -9,7 +9,7 @@ from typing import Any
 from tallymq._db.access import opened
 from tallymq._db.steps import Plain, Statement, begin
 from tallymq._inbox.bound import without_set_config
-from tallymq._inbox.claim import InboxClaim
+from tallymq._inbox.rows import InboxRows
 from tallymq._runtime import flows
 from tallymq.celery.inbox import InboxTask
 from tallymq.celery.options import options_of
@@ -33,7 +33,7 @@ def note_revoked(sender: object, request: Any, **_others: object) -> None:  # no
 
     def insert(dialect: str) -> Plain:
         yield from begin(dialect)
-        yield from without_set_config(InboxClaim(options.namespace).insert(dialect, [(place.inbox_id, place)]))
+        yield from without_set_config(InboxRows(options.namespace).insert(dialect, [(place.inbox_id, place)]))
         yield Statement("COMMIT")
 
     async def run(_runtime: object) -> None:

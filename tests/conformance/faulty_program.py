@@ -38,14 +38,14 @@ class FaultyClient:
         decide = self._broker.Rollback
         try:
             async with self._pool.connection() as db:
-                if message is None or await self._claim(db, message):
+                if message is None or await self._record(db, message):
                     await obey(event, self._pool, db, publish)
             decide = self._broker.Commit
         finally:
             for transaction_id in prepared:
                 await decide(broker_pb2.EndTransactionRequest(transaction_id=transaction_id))
 
-    async def _claim(self, db: Any, message: broker_pb2.ReceivedMessage) -> bool:
+    async def _record(self, db: Any, message: broker_pb2.ReceivedMessage) -> bool:
         # It renews no row, locks no key, and checks no horizon.
         insert = "INSERT INTO tallymq_inbox VALUES (%s, %s, %s, %s, %s, 0) ON CONFLICT DO NOTHING"
         cursor = await db.execute(insert, [self._group, message.id, message.topic, message.queue, message.offset])

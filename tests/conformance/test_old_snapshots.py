@@ -21,11 +21,11 @@ def pruned_after_the_snapshot(isolation: str) -> Scenario:
         database.run(f"UPDATE tallymq_turn SET token = {2**62}")
         with psycopg.connect(database.url) as cleanup:
             cleanup.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
-            # The claim takes its snapshot, and then waits for this lock.
+            # The insert takes its snapshot, and then waits for this lock.
             cleanup.execute("LOCK tallymq_inbox IN SHARE MODE")
             rig.broker.send("stale", key="a")
-            waiting_claims = f"{database.dialect.lock_waits} AND query LIKE '%INSERT INTO tallymq_inbox%'"
-            rig.wait_for("the claim", lambda: database.run(waiting_claims))
+            waiting_inserts = f"{database.dialect.lock_waits} AND query LIKE '%INSERT INTO tallymq_inbox%'"
+            rig.wait_for("the insert", lambda: database.run(waiting_inserts))
             cleanup.execute("UPDATE tallymq_turn SET turn = CONCAT('queue ', queue)")
         rig.drain()
         rig.expect_handled("first", dead=("stale",))

@@ -48,8 +48,8 @@ def test_every_named_path_exists() -> None:
 
 
 def test_a_missing_path_of_each_kind_is_found(tmp_path: Path) -> None:
-    present = ["sdk/_db", "sdk/client.py", "tests/scenarios/*.txt", "_inbox/claim.py", "inbox.go", "tally.admin"]
-    gone = ["sdk/_gone", "sdk/claim.py", "_db/claim.py", "markers.go", "sending/Gone.java", "sending/gone.ts"]
+    present = ["sdk/_db", "sdk/client.py", "tests/scenarios/*.txt", "_inbox/rows.py", "inbox.go", "tally.admin"]
+    gone = ["sdk/_gone", "sdk/rows.py", "_db/rows.py", "markers.go", "sending/Gone.java", "sending/gone.ts"]
     page = tmp_path / "page.md"
     page.write_text(" ".join(f"`{name}`" for name in present + gone), encoding="utf-8")
     assert list(missing_paths(page)) == gone

@@ -148,12 +148,12 @@ def take(
     return stale
 
 
-def take_with_claim(
-    group: str, topic: str, delivery: FencingToken, claim: Locking, row_count: int, session: Session
+def take_with_insert(
+    group: str, topic: str, delivery: FencingToken, insert: Locking, row_count: int, session: Session
 ) -> Generator[Statement, Rows, Locked | None]:
     """On PostgreSQL, insert a message's inbox rows and record its token in one statement. Return None for a duplicate.
 
-    `claim` inserts `row_count` rows and returns the new ones. The upsert waits for their count, so the inbox rows are
+    `insert` inserts `row_count` rows and returns the new ones. The upsert waits for their count, so the inbox rows are
     locked before the key's row, and a duplicate leaves that row alone.
     """
     place = (group, topic)
@@ -163,16 +163,16 @@ def take_with_claim(
     seen = f"CASE WHEN {_ISOLATION} <> 'serializable' THEN GREATEST(({_SELECT_ROW}), ({_SELECT_ROW})) END"
     change = (
         f"changed AS (INSERT INTO tallymq_turn ({_COLUMNS}) SELECT ?, ?, ?, ?, ?, ? "  # noqa: S608 - constants
-        f"WHERE (SELECT count(*) FROM claimed) = {row_count} {_RAISE_ON_POSTGRESQL}, {seen}{session.columns}) "
+        f"WHERE (SELECT count(*) FROM inserted) = {row_count} {_RAISE_ON_POSTGRESQL}, {seen}{session.columns}) "
         "SELECT * FROM changed"
     )
     new_row = (*place, delivery.name, delivery.queue, delivery.token, now_ms())
     seen_rows = (*place, delivery.name, *place, _watermark(delivery.queue))
     upserted = yield Locking(
-        f"WITH claimed AS ({claim.sql}), {change}",
-        [*claim.parameters, *new_row, *seen_rows],
+        f"WITH inserted AS ({insert.sql}), {change}",
+        [*insert.parameters, *new_row, *seen_rows],
         Form.CHANGED,
-        sql_without_set_config=f"WITH claimed AS ({claim.sql_without_set_config}), {change}",
+        sql_without_set_config=f"WITH inserted AS ({insert.sql_without_set_config}), {change}",
     )
     if not upserted.rows:
         return None

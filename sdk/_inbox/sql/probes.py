@@ -1,4 +1,4 @@
-"""MySQL's queries that fail at once if another session holds a row that a claim needs."""
+"""MySQL's queries that fail at once if another session holds a row that an insert needs."""
 
 from __future__ import annotations
 

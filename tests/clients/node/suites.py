@@ -8,7 +8,7 @@ SLOW_SUITES = ["blocks", "flushes", "losses", "managed", "production", "renames"
 
 
 def suites_for(server) -> list[str]:
-    common = ["adapters", "batches", "blocks", "claims", "client", "managed", "mistakes", "production"]
+    common = ["adapters", "batches", "blocks", "client", "inserts", "managed", "mistakes", "production"]
     common += ["flushes", "losses", "payloads", "renames", "transactions"]
     return [*common, "lifecycle", "nestjs", "nodes"] if isinstance(server, Postgres) else common
 

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.needs_npm, pytest.mark.needs_postgre
 
 PROJECT = Path(__file__).with_name("prisma8")
 CONNECT = str(PROJECT / "connect.ts")
-SUITES = ["adapters", "batches", "blocks", "claims", "flushes", "managed", "prisma8", "production", "renames"]
+SUITES = ["adapters", "batches", "blocks", "flushes", "inserts", "managed", "prisma8", "production", "renames"]
 SUITES += ["transactions"]
 BANK_IMPORTS = """
 import { contract } from "./contract.js";

@@ -124,7 +124,7 @@ def the_batch_of_a_frozen_worker_stops_no_other_key(rig: Rig) -> str:
     expect("the named sessions", [int(each[1] or each[2]) for each in advice], [holder])
     first = rig.program.handler(label=others[0])
     waits_s = [time.monotonic() - began]
-    # The first handler stays open. If its claim had left a gap locked, the others could not insert their rows.
+    # The first handler stays open. If its insert had left a gap locked, the others could not insert their rows.
     waits_s += map(serve, others[1:])
     first.apply()
 

@@ -7,7 +7,7 @@ from sqlalchemy.orm import sessionmaker
 from tallymq import Tally
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._inbox import bound
-from tallymq._inbox.claim import InboxClaim
+from tallymq._inbox.rows import InboxRows
 from tallymq.celery.options import options_of
 from tallymq.celery.payloads import BLOCKED_DELAY_MS, PLACE, Place
 from tallymq.celery.request import InboxRequest
@@ -31,7 +31,7 @@ def test_a_blocked_task_runs_later_without_using_an_attempt(memory_broker, postg
             place = Place(*message.properties[PLACE])
             group = options_of(shop.app.conf.broker_transport_options).namespace
             with bank.connect() as holder:
-                drive(adapter_of(holder), holder, InboxClaim(group).insert("postgresql", [(place.inbox_id, place)]))
+                drive(adapter_of(holder), holder, InboxRows(group).insert("postgresql", [(place.inbox_id, place)]))
                 request = InboxRequest(message, app=shop.app, task=debit)
                 request.on_failure(shop.run(message).retval)
                 holder.rollback()

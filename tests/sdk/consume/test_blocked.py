@@ -19,9 +19,9 @@ from tallymq._db.sources import source_of
 from tallymq._db.steps import Statement, now_ms
 from tallymq._inbox import bound
 from tallymq._inbox.bound import Blocked, Bound, Wait
-from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.inbox import Inbox
 from tallymq._inbox.keepalive import Keepalive
+from tallymq._inbox.rows import InboxRows
 from tallymq._inbox.sql import key_locks
 from tallymq.sagas import command_of
 from tallymq.sagas.client import lock_rows
@@ -86,7 +86,7 @@ def holding(bank, steps):
 
 
 def inbox_rows(bank, messages):
-    return InboxClaim("bank").insert(bank.dialect, [(each.inbox_id, each) for each in messages])
+    return InboxRows("bank").insert(bank.dialect, [(each.inbox_id, each) for each in messages])
 
 
 async def send(tally, place, amounts):

@@ -121,7 +121,7 @@ def test_a_generator_function_is_rejected_at_registration(memory_broker, functio
     ("function", "advice"),
     [(generator, "yield"), (async_generator, "yield"), (lambda message: (each for each in message.body), "for loop")],
 )
-def test_a_hidden_generator_fails_its_message_and_claims_nothing(memory_broker, path, function, advice):
+def test_a_hidden_generator_fails_its_message_and_records_nothing(memory_broker, path, function, advice):
     with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
         tally.consumer("t", group="g", retry=Retry(1))(lambda message, db: function(message))
         tally.publish("t", "lost?")

@@ -190,7 +190,7 @@ async def test_workers_take_turns_to_probe_a_server_that_stays_read_only_and_all
         return wake.is_set()
 
     class ReadOnlyWorker:
-        async def probe_claim(self, _template):
+        async def probe_insert(self, _template):
             probes.append(self)
             return None if is_writable.is_set() else ReadOnlyConnection()
 

@@ -54,20 +54,20 @@ def test_a_keys_messages_share_a_transaction_only_on_request(
     monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 1e6)
     memory_broker.create_topic("t", 1, order="key")
     leased = []
-    claimed = []
+    recorded = []
     with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
 
         @tally.consumer("t", group="g", concurrency=1, **options)
         def handle(_given, db):
             leased.append(tally.admin.describe_group("g").queues[0].leased)
-            claimed.append(db.execute("SELECT count(*) FROM tallymq_inbox").fetchone()[0])
+            recorded.append(db.execute("SELECT count(*) FROM tallymq_inbox").fetchone()[0])
 
         for number in range(10):
             tally.publish("t", number, key="it")
         tally.start()
         memory_broker.wait_until_idle(WAIT_S)
     assert (max(leased) > 1) == has_runs
-    assert claimed == ([10] * 10 if shares_transactions else list(range(1, 11)))
+    assert recorded == ([10] * 10 if shares_transactions else list(range(1, 11)))
 
 
 async def test_a_hung_run_that_has_all_the_credit_makes_room_for_other_keys(memory_broker, monkeypatch):

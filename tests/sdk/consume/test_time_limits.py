@@ -12,7 +12,7 @@ from tallymq import AsyncTally, Retry, Tally
 from tallymq._consume import time_limit
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
-from tallymq._inbox.claim import InboxClaim
+from tallymq._inbox.rows import InboxRows
 from tallymq._inbox.session import Session
 from tallymq._inbox.termination import termination_of
 from tests.support.sdk.adapter_clients import Running, client, end, only
@@ -78,12 +78,12 @@ def test_a_hung_handler_of_django_loses_its_locks(django_bank):
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
 async def test_a_connection_that_has_begun_another_transaction_is_left_alone(kit, ending):
     session = Session(kit.bank.dialect, needs_id=True)
-    claim = InboxClaim("g", session)
+    rows = InboxRows("g", session)
     message = delivered(1, token=0)
     async with kit.open() as db:
-        drive(adapter_of(db), db, claim.insert(kit.bank.dialect, [(message.id, message)]))
+        drive(adapter_of(db), db, rows.insert(kit.bank.dialect, [(message.id, message)]))
         drive(adapter_of(db), db, session.read())
-        terminate = termination_of(kit.bank.dialect, session.id, claim, message.id)
+        terminate = termination_of(kit.bank.dialect, session.id, rows, message.id)
         await end(db, ending)
         kit.run(db, ADD + "1")
         assert not await time_limit.end_transaction(source_of(kit.where), terminate)

@@ -382,14 +382,14 @@ async def test_a_cursor_from_before_the_block_is_guarded(kit, memory_broker):
 @only("pymysql")
 async def test_a_procedure_that_commits_is_reported_and_never_runs_in_a_group(kit, memory_broker):
     kit.bank.ask("CREATE PROCEDURE IF NOT EXISTS finish() COMMIT")
-    claimed = []
+    recorded = []
 
     async def handle(db, credit):
         await credit(1)
         kit.run(db, "CALL finish()")
-        claimed.append(len(kit.bank.ask("SELECT * FROM tallymq_inbox")))
+        recorded.append(len(kit.bank.ask("SELECT * FROM tallymq_inbox")))
 
-    assert (await consume(kit, memory_broker, handle, 3, group_commit=10), claimed) == ((3, 3), [1, 2, 3])
+    assert (await consume(kit, memory_broker, handle, 3, group_commit=10), recorded) == ((3, 3), [1, 2, 3])
     with Tally(memory_broker.url, group="bank", checker=kit.where) as tally, kit.connect() as db:
         with pytest.raises(ConfigurationError, match="may have committed") as raised, tally.transaction(db) as tx:  # noqa: PT012
             tx.publish("out", 1)

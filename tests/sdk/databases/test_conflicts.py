@@ -14,8 +14,8 @@ from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
 from tallymq._inbox import bound
 from tallymq._inbox import inbox as _inbox
-from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.inbox import Inbox
+from tallymq._inbox.rows import InboxRows
 from tallymq._inbox.sql import key_locks
 from tests.support.sdk import adapters
 from tests.support.sdk.adapters import ADD, delivered, raise_if
@@ -171,7 +171,7 @@ def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox, monk
         )
         handled = thread.submit(inbox(bank.url()).handle, [message], lambda db: adapters.on_cursor(db, ADD + "1"))
         wait_for("the worker's lock wait", lambda: bank.ask(waiting)[0][1] != "0")
-        assert drive(stack, other, InboxClaim("bank-b").insert("mysql", [(message.id, message)])) == 1
+        assert drive(stack, other, InboxRows("bank-b").insert("mysql", [(message.id, message)])) == 1
         other.rollback()
         assert handled.result(DEADLINE_S)
     assert bank.balance() == 1001

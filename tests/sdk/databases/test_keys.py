@@ -7,7 +7,7 @@ from sqlalchemy.orm import sessionmaker
 from tallymq import ConfigurationError, Tally
 from tallymq._db import txn_table
 from tallymq._db.keys import InsertSkipped, require_key
-from tallymq._inbox.claim import InboxClaim
+from tallymq._inbox.rows import InboxRows
 from tallymq.celery import InboxTask
 from tallymq.databases.schema import PRIMARY_KEYS
 from tests.support.sdk import adapters
@@ -45,8 +45,8 @@ def with_time_in_key(books, table):
     replace(books, table, f"PRIMARY KEY ({PRIMARY_KEYS[table]}, created_ms)")
 
 
-def claim(books):
-    return run(books, InboxClaim("g").insert(books.dialect, [(ID, Stored())]))
+def record(books):
+    return run(books, InboxRows("g").insert(books.dialect, [(ID, Stored())]))
 
 
 @pytest.mark.parametrize("table", COLUMNS)
@@ -59,11 +59,11 @@ def test_a_client_does_not_start_on_a_table_whose_key_has_a_time(books, table, m
 
 
 @pytest.mark.parametrize("books", ["sqlite", SERVERS[0]], indirect=True)
-def test_a_key_that_changes_under_a_running_client_stops_claims_and_fences(books):
+def test_a_key_that_changes_under_a_running_client_stops_inserts_and_fences(books):
     for table in COLUMNS:
         with_time_in_key(books, table)
     with pytest.raises(Exception, match="ON CONFLICT"):
-        claim(books)
+        record(books)
     with pytest.raises(Exception, match="ON CONFLICT"):
         run(books, txn_table.fence(books.dialect, [ID]))
 
@@ -73,7 +73,7 @@ def test_a_row_without_a_partition_is_no_duplicate(books):
     partitions = "PARTITION BY LIST COLUMNS (consumer_group) (PARTITION other VALUES IN ('other'))"
     replace(books, "tallymq_inbox", "PRIMARY KEY (consumer_group, message_id)", partitions)
     with pytest.raises(InsertSkipped, match="no partition"):
-        claim(books)
+        record(books)
 
 
 @pytest.mark.parametrize("books", SERVERS, indirect=True)
@@ -85,15 +85,15 @@ def test_an_inbox_that_is_partitioned_by_a_hash_works(books):
         replace(books, "tallymq_inbox", key, "PARTITION BY HASH (message_id)")
         books.do("CREATE TABLE part PARTITION OF tallymq_inbox FOR VALUES WITH (MODULUS 1, REMAINDER 0)")
     run(books, require_key(books.dialect, "tallymq_inbox"))
-    assert claim(books) == 1
-    assert claim(books) == 0
+    assert record(books) == 1
+    assert record(books) == 0
 
 
 def test_a_unique_index_is_as_good_as_the_primary_key(books):
     replace(books, "tallymq_inbox", "UNIQUE (consumer_group, message_id)")
     run(books, require_key(books.dialect, "tallymq_inbox"))
-    assert claim(books) == 1
-    assert claim(books) == 0
+    assert record(books) == 1
+    assert record(books) == 0
 
 
 def test_a_table_that_is_out_of_sight_is_not_refused(books):

@@ -21,7 +21,7 @@ from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.adapter import drive
 from tallymq._db.drivers.sqlite import SqliteAdapter
 from tallymq._db.sources import source_of
-from tallymq._inbox.claim import InboxClaim, RolledBack
+from tallymq._inbox.rows import InboxRows, RolledBack
 from tallymq.memory import Broker
 from tests.support.sdk import adapters
 from tests.support.sdk.adapters import Bank, Kit, delivered
@@ -137,7 +137,7 @@ async def test_a_handler_that_catches_a_deadlock_is_not_acknowledged(mariadb: Ma
 )
 @pytest.mark.parametrize("with_sessions", [False, True])
 @pytest.mark.sample(5)
-async def test_an_inbox_that_cannot_roll_back_is_refused_before_anything_is_claimed(
+async def test_an_inbox_that_cannot_roll_back_is_refused_before_anything_is_recorded(
     request: pytest.FixtureRequest, driver: str, options: dict[str, object], with_sessions: bool
 ) -> None:
     if driver.endswith("sqlite"):
@@ -179,14 +179,14 @@ async def test_an_engine_whose_listener_begins_is_an_inbox(sqlite: Bank) -> None
     engine.dispose()
 
 
-async def test_another_consumers_claim_does_not_stand_for_one_that_was_rolled_back(sqlite: Bank) -> None:
+async def test_another_consumers_row_does_not_stand_for_one_that_was_rolled_back(sqlite: Bank) -> None:
     def handler(message: Message, db: sqlite3.Connection) -> None:
         db.rollback()
         # Simulate a lease that was lost meanwhile.
         with contextlib.closing(sqlite.connect()) as other, other:
-            claim = InboxClaim("bank-b")
-            claim.time_ms += 1_000
-            drive(SqliteAdapter(), other, claim.insert("sqlite", [(message.id, message)]))
+            rows = InboxRows("bank-b")
+            rows.time_ms += 1_000
+            drive(SqliteAdapter(), other, rows.insert("sqlite", [(message.id, message)]))
         db.cursor().execute("BEGIN")
 
     # Without the guard, the detection is left to the inbox row.

@@ -15,8 +15,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_sessio
 from tallymq._base import flows
 from tallymq._db.adapter import adapter_of, execute
 from tallymq._db.sources import Source, source_of
-from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.inbox import ConnectionLost, Inbox
+from tallymq._inbox.rows import InboxRows
 from tallymq._inbox.session import Session
 from tests.support.sdk.adapter_clients import Running, books, client, consume, only
 from tests.support.sdk.adapters import delivered, done, on_cursor, raise_if
@@ -127,24 +127,24 @@ async def test_a_pooled_connection_is_not_asked_again_for_the_same_database(kit)
     assert selects[1] - selects[0] == 1
 
 
-def assert_claims_verify_the_database(db):
+def assert_inserts_verify_the_database(db):
     for number, presumed in enumerate(["bank", "Bank", "bank"], start=1):
         session = Session("mysql", presumed_database=presumed)
         message = delivered(number, token=0)
-        insert = InboxClaim("g", session).insert("mysql", [(message.id, message)])
+        insert = InboxRows("g", session).insert("mysql", [(message.id, message)])
         assert (yield from execute(adapter_of(db), db, insert)) == 1
         assert bool(session.columns) == (presumed != "bank")
 
 
 @only(*MYSQL_ADAPTERS, "mysqlclient")
-async def test_a_claim_verifies_the_presumed_database(kit):
+async def test_an_insert_verifies_the_presumed_database(kit):
     run = flows.run_async if kit.is_async else flows.run
     async with kit.open() as db:
-        await done(run(assert_claims_verify_the_database(db)))
+        await done(run(assert_inserts_verify_the_database(db)))
 
 
 @pytest.mark.parametrize("django_bank", [MARIADB], indirect=True)
-def test_a_claim_verifies_the_presumed_database_in_django(django_bank):
+def test_an_insert_verifies_the_presumed_database_in_django(django_bank):
     from django.db import connections
 
-    flows.run(assert_claims_verify_the_database(connections[django_bank.alias]))
+    flows.run(assert_inserts_verify_the_database(connections[django_bank.alias]))

@@ -74,7 +74,7 @@ async def test_a_block_a_handler_and_a_saga_read_the_latest_commits(kit, bank, b
     assert [*counts, bank.balance()] == [0, 1, 2, 3]
 
 
-@pytest.mark.parametrize("cached_ms", [60_000, 0], ids=["cached", "expired during the claim"])
+@pytest.mark.parametrize("cached_ms", [60_000, 0], ids=["cached", "expired during the insert"])
 def test_reading_the_horizons_needs_only_select_and_takes_no_snapshot(bank, monkeypatch, cached_ms):
     monkeypatch.setattr(pruning, "HORIZON_CACHED_MS", cached_ms)
     grants = [

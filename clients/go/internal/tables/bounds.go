@@ -16,7 +16,7 @@ import (
 var ErrBlocked = errors.New("another database session holds a row of TallyMQ's tables that the message needs")
 
 // The waits of a Bound. MySQL counts in whole seconds, so ShortWait is no wait on MariaDB, and 1 s on MySQL 8.
-// There, Claim first tests its rows without a wait.
+// There, Record first tests its rows without a wait.
 const (
 	LongWait  = 2 * time.Second
 	ShortWait = 10 * time.Millisecond

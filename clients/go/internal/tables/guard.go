@@ -66,9 +66,9 @@ func CheckIsolation(level sql.IsolationLevel) error {
 type Guard struct {
 	Dialect    Dialect
 	Savepoints Savepoints
-	// IsMarkedByClaim tells a driver that the first statement is a Claim with a fencing token. On PostgreSQL that
+	// IsMarkedByInsert tells a driver that the first statement is a Record with a fencing token. On PostgreSQL that
 	// leaves the mark, so the driver need not spend a round trip on it.
-	IsMarkedByClaim bool
+	IsMarkedByInsert bool
 	// HasChangedDatabase is set by MySQL's USE, until the driver has changed back.
 	HasChangedDatabase atomic.Bool
 

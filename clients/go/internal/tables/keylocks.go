@@ -33,8 +33,8 @@ func KeyLockName(keyHash uint64) string {
 
 func watermarkName(queue int64) string { return fmt.Sprint(watermarkPrefix, queue) }
 
-// against returns the claim of a new message, given the highest token that is recorded for its key.
-func (k KeyLock) against(highest int64) Claim {
+// against returns the finding for a new message, given the highest token that is recorded for its key.
+func (k KeyLock) against(highest int64) Finding {
 	if highest > k.Token {
 		return Stale
 	}
@@ -133,7 +133,7 @@ func (c Conn) watermarkByUpsert(ctx context.Context, inbox Inbox, key KeyLock) (
 	return number(row[0]), c.run(ctx, "RELEASE SAVEPOINT tallymq_floor")
 }
 
-// IsBelowWatermark reports whether a delivery is stale by its queue's watermark. Claim must have locked its key.
+// IsBelowWatermark reports whether a delivery is stale by its queue's watermark. Record must have locked its key.
 // It is the first statement after the handler.
 func (c Conn) IsBelowWatermark(ctx context.Context, inbox Inbox, queue, token int64) (bool, error) {
 	isBelow, err := c.exists(ctx, selectToken+" AND token > ?", inbox.Group, inbox.Topic, watermarkName(queue), token)

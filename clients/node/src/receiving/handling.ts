@@ -24,8 +24,8 @@ export interface Failure {
   readonly isConnectionLost: boolean;
 }
 
-/** What the run of a handler takes from the claim of its message. */
-interface Claimed {
+/** What the run of a handler takes from the insert of its message. */
+interface RunContext {
   readonly cause: string;
   /** If it is missing, the database is asked. */
   readonly transactionKey?: string | undefined;
@@ -52,12 +52,12 @@ export async function runHandler(
   db: Session,
   publisher: Pick<Publisher<unknown>, "runs">,
   interrupter: Pick<Interrupter<unknown>, "unmark">,
-  claimed: Claimed,
+  context: RunContext,
   handle: () => unknown,
 ): Promise<Failure | undefined> {
-  await (claimed.mark ? claimed.mark() : mark(db));
-  const key = claimed.transactionKey ?? (await selectTransactionKey(db));
-  const run = new HandlerRun(claimed.cause);
+  await (context.mark ? context.mark() : mark(db));
+  const key = context.transactionKey ?? (await selectTransactionKey(db));
+  const run = new HandlerRun(context.cause);
   let thrown: { error: unknown } | undefined;
   publisher.runs.set(key, run);
   try {

@@ -4,7 +4,7 @@ import { now } from "../common/time.js";
 import { Reject } from "../errors.js";
 import type { Database, Transactions } from "../tables/database.js";
 import { isSettingMissing } from "../tables/failures.js";
-import { type Claim, type Horizons, InboxTables, type Limits } from "../tables/inbox.js";
+import { type Horizons, InboxTables, type Limits, type Recorded } from "../tables/inbox.js";
 import { mark } from "../tables/mark.js";
 import { requireKey, requireTables } from "../tables/schema.js";
 import { type Session, sql } from "../tables/sql.js";
@@ -76,40 +76,40 @@ export class Inbox {
    *
    * @throws Blocked, StaleDelivery, or Reject if the message's row may have been pruned
    */
-  async claim(db: Session, message: Received, earlier: Reading, limits: Limits): Promise<Claim | undefined> {
-    const claim = await this.#tables.claim(db, message, limits);
-    if (!claim) {
+  async record(db: Session, message: Received, earlier: Reading, limits: Limits): Promise<Recorded | undefined> {
+    const recorded = await this.#tables.record(db, message, limits);
+    if (!recorded) {
       if (await this.#tables.differs(db, message)) this.#warnOfDifference(message);
       return undefined;
     }
-    if (claim.lockedKey && claim.lockedKey.highestToken > BigInt(message.fencingToken)) throw new StaleDelivery();
+    if (recorded.lockedKey && recorded.lockedKey.highestToken > BigInt(message.fencingToken)) throw new StaleDelivery();
     // After a long wait for a connection or a lock, only a new reading will do.
     const horizons = now() - earlier.beganAt < VALID_MS ? earlier.horizons : await this.#tables.horizons(db, true);
     // A message whose sender ran again for a repair may have been applied as its first copy.
     const visibleMs = Number(message.firstCopyTimeMs) || Number(message.visibleTimeMs);
     if (Math.max(visibleMs, Number(message.replayEpoch)) < (horizons.get(message.queue) ?? 0)) throw new Reject(PRUNED);
-    return claim;
+    return recorded;
   }
 
   /**
-   * Call this after the claim, and on MySQL after the handler. Pruning cannot delete the row of a locked key, so the
+   * Call this after the insert, and on MySQL after the handler. Pruning cannot delete the row of a locked key, so the
    * watermark does not gain that key's token meanwhile.
    *
    * @throws StaleDelivery if pruning has merged a higher token of the key into its queue's watermark
    */
-  async confirm(db: Session, message: Received, { lockedKey }: Claim): Promise<void> {
+  async confirm(db: Session, message: Received, { lockedKey }: Recorded): Promise<void> {
     if (!lockedKey) return;
     if (await db.exists(sql`SELECT 1 ${this.#tables.prunedTokensAbove(db, message, lockedKey)}`))
       throw new StaleDelivery();
   }
 
   /** Runs `mark`, and on PostgreSQL also `confirm`. It takes one round trip where the adapter allows. */
-  async markBeforeHandler(db: Session, message: Received, claim: Claim): Promise<void> {
-    if (!claim.lockedKey || !this.database.joinsStatements) {
-      if (db.isPostgres) await this.confirm(db, message, claim);
+  async markBeforeHandler(db: Session, message: Received, recorded: Recorded): Promise<void> {
+    if (!recorded.lockedKey || !this.database.joinsStatements) {
+      if (db.isPostgres) await this.confirm(db, message, recorded);
       return mark(db);
     }
-    const higherTokens = this.#tables.prunedTokensAbove(db, message, claim.lockedKey);
+    const higherTokens = this.#tables.prunedTokensAbove(db, message, recorded.lockedKey);
     try {
       // Some ORMs drop the rows of joined statements, so a row raises an error instead: no such setting exists.
       await mark(db, sql`SELECT current_setting('a stale delivery of TallyMQ') ${higherTokens}`);

@@ -71,7 +71,7 @@ class Credits implements RocketMQListener<Transfer>, RocketMQPushConsumerLifecyc
   }
 
   /** Inserts the inbox row, and returns false for a duplicate. */
-  private boolean claim(Transfer transfer) {
+  private boolean recordIfNew(Transfer transfer) {
     try {
       if (db.update("INSERT INTO credit VALUES (?) ON CONFLICT DO NOTHING", transfer.id()) == 1) {
         return true;
@@ -87,7 +87,7 @@ class Credits implements RocketMQListener<Transfer>, RocketMQPushConsumerLifecyc
   }
 
   private boolean credit(Transfer transfer) {
-    if (!claim(transfer)) {
+    if (!recordIfNew(transfer)) {
       return false;
     }
     if (db.update("UPDATE account SET balance = balance + ? WHERE id = ?", transfer.amount(), transfer.to()) == 0) {

@@ -194,7 +194,7 @@ class FaultsTest {
     }
 
     @Test
-    void aSerializableClaimTakesNoPredicateLockAndObeysTheWatermark() throws Exception {
+    void aSerializableInsertTakesNoPredicateLockAndObeysTheWatermark() throws Exception {
         assumeTrue(App.ON_POSTGRES);
         pool.real.setTransactionIsolation("TRANSACTION_SERIALIZABLE");
         String locks = "SELECT COUNT(*) FROM pg_locks WHERE mode = 'SIReadLock' AND relation::regclass::text ~ '_turn'";
@@ -222,7 +222,7 @@ class FaultsTest {
     /** The upsert and the read of the watermark share a round trip, but must not share a snapshot. */
     @ParameterizedTest
     @ValueSource(strings = {"TRANSACTION_READ_COMMITTED", "TRANSACTION_REPEATABLE_READ"})
-    void aClaimThatWaitsForTheCleanupObeysTheNewWatermark(String isolation) throws Exception {
+    void anInsertThatWaitsForTheCleanupObeysTheNewWatermark(String isolation) throws Exception {
         assumeTrue(App.ON_POSTGRES);
         pool.real.setTransactionIsolation(isolation);
         try (App app = new App().start();
@@ -238,7 +238,7 @@ class FaultsTest {
                     + "FROM tallymq_turn" + own);
             execute(cleanup, "DELETE FROM tallymq_turn" + own + " AND changed_ms > 0");
             app.send(app.message("A").withTag("stale"));
-            App.await("the claim", () -> !app.db.queryForList("SELECT 1 FROM pg_locks WHERE NOT granted").isEmpty());
+            App.await("the insert", () -> !app.db.queryForList("SELECT 1 FROM pg_locks WHERE NOT granted").isEmpty());
             cleanup.commit();
             App.await("the dead letter", () -> !app.deadLetterReasons().isEmpty());
             assertThat(seen).containsExactly("timely");

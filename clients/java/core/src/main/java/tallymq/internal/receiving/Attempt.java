@@ -12,7 +12,7 @@ import tallymq.internal.common.Transaction;
 /** How far one call of a handler, or of its interceptors, has come. Another thread can abort it. */
 final class Attempt {
     enum Stage {
-        CLAIMING,
+        RECORDING,
         HANDLING,
         RETURNED,
         COMMITTING
@@ -24,7 +24,7 @@ final class Attempt {
         SHUTDOWN
     }
 
-    volatile Stage stage = Stage.CLAIMING;
+    volatile Stage stage = Stage.RECORDING;
     volatile boolean hasLostConnection;
     /** Whether the server was read-only when the attempt failed. */
     boolean isDemoted;
@@ -128,7 +128,7 @@ final class Attempt {
     }
 
     synchronized boolean isCommitInDoubt() {
-        return stage != Stage.CLAIMING && transaction != null && transaction.isCommitInDoubt();
+        return stage != Stage.RECORDING && transaction != null && transaction.isCommitInDoubt();
     }
 
     /** Returns whether a publish failed for an outage of the broker, whatever the handler made of the exception. */

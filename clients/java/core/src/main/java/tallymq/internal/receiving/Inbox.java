@@ -71,7 +71,7 @@ final class Inbox {
      * a row would still read what it held before.
      */
     void readAhead() {
-        // With half of their time left, only a very slow claim has to read the horizons with a lock.
+        // With half of their time left, only a very slow insert has to read the horizons with a lock.
         boolean isDue = horizons.expiry().leftMs() < Horizons.CACHED.toMillis() / 2;
         if (isDue && !mayBeRouted && !database.isPostgres()) {
             Deadline expiry = Deadline.after(Horizons.CACHED);
@@ -83,39 +83,39 @@ final class Inbox {
      * Marks the transaction, inserts the inbox rows, locks the key, and limits the time of later statements.
      *
      * @param snapshotExpiry when horizons that this transaction reads are too old for other transactions
-     * @return the rest of the claim, to run before COMMIT, or nothing for a duplicate
+     * @return the rest of the insert, to run before COMMIT, or nothing for a duplicate
      * @throws OwnRows.LockedException if another session holds one of the rows
      * @throws StaleDeliveryException if the delivery is stale
      * @throws RejectException if the message's row may have been pruned
      */
-    Optional<Sql.Step> claim(Sql sql, OwnRows own, Received message, Deadline snapshotExpiry) throws SQLException {
+    Optional<Sql.Step> record(Sql sql, OwnRows own, Received message, Deadline snapshotExpiry) throws SQLException {
         own.probe(() -> probes(sql, message));
         var rows = new InboxRows(sql, group, topic);
         // The limit follows the last lock, because a wait for another delivery is not the handler's time.
         var forHandler = new ArrayList<>(own.ending());
         forHandler.addAll(sql.timeLimit(timeoutMs));
         List<Command> afterInserts = message.isOrdered() ? List.of() : forHandler;
-        if (!rows.claim(own, keepalives, message.inboxRows(), message.timeMs(), afterInserts)) {
+        if (!rows.insertIfNew(own, keepalives, message.inboxRows(), message.timeMs(), afterInserts)) {
             long hash = message.derivedHash();
             if (hash != 0 && rows.hasOtherHash(message.raw().getOutboxId(), hash)) {
                 Problems.LOG.log(Level.WARNING, DIFFERS, group, message.id(), topic);
             }
             return Optional.empty();
         }
-        String claimedIn = "";
+        String recordedIn = "";
         if (message.isOrdered()) {
             KeyLocks.Locked locked = lockKey(sql, own, message, forHandler);
             requireCurrent(message, locked.token());
-            claimedIn = locked.database();
+            recordedIn = locked.database();
         } else if (mayBeRouted && !sql.isPostgres()) {
-            claimedIn = sql.selectedDatabase();
+            recordedIn = sql.selectedDatabase();
         }
         if (!mayBeRouted) {
             requireUnpruned(message, cachedHorizons(sql, snapshotExpiry));
         } else if (sql.isPostgres()) {
             requireUnpruned(message, new Horizons(sql, group, topic).read());
         }
-        return Optional.of(lateCheck(sql, message, claimedIn));
+        return Optional.of(lateCheck(sql, message, recordedIn));
     }
 
     private List<Command> probes(Sql sql, Received message) {
@@ -130,7 +130,7 @@ final class Inbox {
     }
 
     /** Returns the reads that would have taken MySQL's snapshot. */
-    private Sql.Step lateCheck(Sql sql, Received message, String claimedIn) {
+    private Sql.Step lateCheck(Sql sql, Received message, String recordedIn) {
         if (sql.isPostgres() || (!message.isOrdered() && !mayBeRouted)) {
             return () -> {};
         }
@@ -139,14 +139,14 @@ final class Inbox {
         return () -> {
             // One query is enough while handlers stay in their database. In another it may fail, which drivers log.
             if (sql.mayMerge() && !mayBeRouted && !hasSwitched) {
-                OptionalLong watermark = keyLocks.watermarkIfIn(claimedIn, queue);
+                OptionalLong watermark = keyLocks.watermarkIfIn(recordedIn, queue);
                 if (watermark.isPresent()) {
                     requireCurrent(message, watermark.getAsLong());
                     return;
                 }
                 hasSwitched = true;
             }
-            String qualifier = sql.qualifierOf(claimedIn);
+            String qualifier = sql.qualifierOf(recordedIn);
             if (message.isOrdered()) {
                 requireCurrent(message, keyLocks.watermark(qualifier, queue));
             }

@@ -71,7 +71,7 @@ record Received(ReceivedMessage raw, @Nullable SagaCommand saga) implements Deli
         }
     }
 
-    /** Returns its inbox rows by id. They are sorted, so that concurrent claims cannot deadlock. */
+    /** Returns its inbox rows by id. They are sorted, so that concurrent inserts cannot deadlock. */
     SortedMap<String, Place> inboxRows() {
         var rows = new TreeMap<String, Place>();
         rows.put(raw.getInboxId(), new Place(raw.getQueue(), raw.getOffset()));

@@ -250,7 +250,7 @@ public record Sql(Connection connection, boolean isPostgres, boolean mayMerge) {
             var results = new ArrayList<Result>();
             for (Command command : commands) {
                 boolean hasRows = results.isEmpty() ? statement.execute() : statement.getMoreResults();
-                // A wrapper of the driver may hide later results. A claim would then look like a duplicate.
+                // A wrapper of the driver may hide later results. An insert would then look like a duplicate.
                 if (hasRows != command.hasRows()) {
                     throw new SQLException("The driver has not returned a result for each of several statements.");
                 }

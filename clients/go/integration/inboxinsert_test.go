@@ -62,7 +62,7 @@ func TestInboxSkipsDuplicateAndStaleDeliveries(t *testing.T) {
 	}
 }
 
-// The claim takes its snapshot, and then waits for a cleanup that moves the key's token into the watermark.
+// The insert takes its snapshot, and then waits for a cleanup that moves the key's token into the watermark.
 func TestStaleDeliveryThatWaitsForCleanupIsNotHandled(t *testing.T) {
 	for _, level := range []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable} {
 		t.Run(level.String(), func(t *testing.T) {
@@ -78,7 +78,7 @@ func TestStaleDeliveryThatWaitsForCleanupIsNotHandled(t *testing.T) {
 					RETURNING pg_backend_pid()`, xxhash.Sum64String("k")%4).Scan(&pid))
 				d.publish(s.client, "k", "stale")
 				calls := d.recordCalls(s, tallymq.HandlerOptions{Isolation: level})
-				eventually(d.T, "the claim to wait", func() bool {
+				eventually(d.T, "the insert to wait", func() bool {
 					return len(d.column(fmt.Sprint("SELECT pid FROM pg_stat_activity WHERE ", pid, " = ANY(pg_blocking_pids(pid))"))) > 0
 				})
 				must(d.T, cleanup.Commit())
@@ -89,7 +89,7 @@ func TestStaleDeliveryThatWaitsForCleanupIsNotHandled(t *testing.T) {
 	}
 }
 
-func TestSerializableClaimTakesNoPredicateLock(t *testing.T) {
+func TestSerializableInsertTakesNoPredicateLock(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
 		s := d.store(2, tallymq.Config{})
 		var locks list[string]

@@ -91,7 +91,7 @@ if (IS_POSTGRES) {
       await expectStale(service);
     });
 
-    test(`a delivery is stale at ${level} if its claim waits for the pruning of its key's row`, async (t) => {
+    test(`a delivery is stale at ${level} if its insert waits for the pruning of its key's row`, async (t) => {
       const service = await startWriting(t);
       const ofTopic = `WHERE topic = '${service.name}'`;
       await service.sql(`UPDATE tallymq_turn SET token = ${HIGH_TOKEN} ${ofTopic}`);
@@ -106,7 +106,7 @@ if (IS_POSTGRES) {
       await service.transaction(async (tx) => {
         await service.sql(`DELETE FROM tallymq_turn ${ofTopic}; ${insertToken(service, "queue 0", HIGH_TOKEN)}`, tx);
         refusal = expectStale(service);
-        await waitFor("the claim", async () => (await service.sql("SELECT FROM pg_locks WHERE NOT granted")).length);
+        await waitFor("the insert", async () => (await service.sql("SELECT FROM pg_locks WHERE NOT granted")).length);
       });
       await refusal;
     });

@@ -1,4 +1,4 @@
-"""On PostgreSQL one statement claims a message and locks its key, and the watermark may be read after the handler."""
+"""On PostgreSQL one statement records a message and locks its key, and the watermark may be read after the handler."""
 
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -13,8 +13,8 @@ from tallymq._db import steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
 from tallymq._inbox.bound import Bound, Wait
-from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.inbox import Inbox
+from tallymq._inbox.rows import InboxRows
 from tallymq._inbox.sql import key_locks
 from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import consume, only
@@ -38,12 +38,12 @@ def bank(postgres):
 
 
 class Worker:
-    """An inbox with a time limit on SQLAlchemy's sessions, whose claim needs a query after the handler."""
+    """An inbox with a time limit on SQLAlchemy's sessions, whose insert needs a query after the handler."""
 
     def __init__(self, engine):
         self.calls = 0
         self.statements = []
-        # Tests keep a claim waiting while they act, which may take long on a busy machine.
+        # Tests keep an insert waiting while they act, which may take long on a busy machine.
         bound = Bound()
         bound.wait = Wait(postgresql_ms=60_000, mariadb_s=60, mysql_s=60)
         source = source_of(sessionmaker(engine))
@@ -120,10 +120,10 @@ def test_the_watermark_is_read_after_the_lock_and_the_inbox_row_is_locked_first(
     before = bank.balance()
     message = delivered(2, token=8)
     with ThreadPoolExecutor(1) as thread, bank.connect() as holder, bank.connect() as other:
-        drive(adapter_of(holder), holder, InboxClaim("bank-b").insert("postgresql", [(message.id, message)]))
+        drive(adapter_of(holder), holder, InboxRows("bank-b").insert("postgresql", [(message.id, message)]))
         handled = thread.submit(worker.handle, message)
         bank.wait_for_blocked_transaction()
-        # The waiting claim has its snapshot, and does not hold the key. So it sees neither this token nor its cleanup.
+        # The waiting insert has its snapshot, and does not hold the key. So it sees neither this token nor its cleanup.
         other.execute("SET lock_timeout = '10s'")
         later = key_locks.FencingToken(message.queue, message.key_hash, 9)
         drive(adapter_of(other), other, key_locks.take("postgresql", "bank-b", "transfers", [later]))

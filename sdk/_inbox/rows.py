@@ -1,7 +1,7 @@
 """The inbox rows that one transaction inserts before it calls a handler or a task.
 
-Inserting a message's row *claims* the message. The row commits if and only if the handler's changes do, and the table's
-primary key lets only one transaction of the group commit it. So the message takes effect once.
+Inserting a message's row *records* the message. The row commits if and only if the handler's changes do, and the
+table's primary key lets only one transaction of the group commit it. So the message takes effect once.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ log = logging.getLogger("tallymq")
 
 ROWS_PER_MESSAGE_MAX = 2
 """On PostgreSQL, more rows than one message has are sent as JSON, which takes longer for so few."""
-_NOTE_CLAIM = "set_config('tallymq.claim', CAST(created_ms AS text), true)"
+_NOTE_INSERT = "set_config('tallymq.claim', CAST(created_ms AS text), true)"
 """Lets `confirm` recognize the transaction on PostgreSQL. Without it, that reads the inbox row."""
-_OF_CLAIM = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
+_OF_OWN_ROW = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
 _NO_COLUMNS = Statement("")
 
 
@@ -53,11 +53,11 @@ class Stored(Protocol):
     def offset(self) -> int: ...
 
 
-class InboxClaim:
+class InboxRows:
     """The inbox rows of one transaction.
 
-    Each row carries the claim's `time_ms`. That distinguishes it from a row that another consumer has inserted for the
-    same message after this claim was rolled back.
+    Each row carries the insert's `time_ms`. That distinguishes it from a row that another consumer has inserted for the
+    same message after this insert was rolled back.
     """
 
     def __init__(self, group: str, session: Session | None = None) -> None:
@@ -73,15 +73,15 @@ class InboxClaim:
                 self._session.note(inserted.rows[0])
             return inserted.count
         rows = self._rows(named)
-        claimed = 0
+        new_count = 0
         for start in range(0, len(rows), schema.IDS_MAX // 6):
             page = rows[start : start + schema.IDS_MAX // 6]
             insert = Locking(*schema.insert_inbox(dialect, page))
             inserted = (yield insert) if self._session is None else (yield from self._session.verify_database(insert))
             if inserted.count < len(page):
                 yield from require_duplicates(dialect)
-            claimed += inserted.count
-        return claimed
+            new_count += inserted.count
+        return new_count
 
     def insert_on_postgresql(self, named: Sequence[tuple[str, Stored]], columns: str = "") -> Locking:
         """Return the one statement that inserts the rows. For each new row it returns one that ends with `columns`."""
@@ -92,20 +92,20 @@ class InboxClaim:
         else:
             insert = Statement(*schema.insert_inbox("postgresql", rows))
         return Locking(
-            f"{insert.sql} RETURNING {_NOTE_CLAIM}{columns}",
+            f"{insert.sql} RETURNING {_NOTE_INSERT}{columns}",
             insert.parameters,
             Form.ROWS,
             sql_without_set_config=f"{insert.sql} RETURNING 1{columns}",
         )
 
     def _rows(self, named: Sequence[tuple[str, Stored]]) -> Sequence[Sequence[object]]:
-        # Sorted, so that concurrent claims of overlapping messages cannot deadlock.
+        # Sorted, so that concurrent inserts of overlapping messages cannot deadlock.
         return sorted((self._group, name, each.topic, each.queue, each.offset, self.time_ms) for name, each in named)
 
     def delete(self, names: Sequence[str]) -> Plain:
-        """Delete the rows of this claim that have these ids."""
+        """Delete the rows of this insert that have these ids."""
         for name in names:
-            yield Statement(f"DELETE {_OF_CLAIM}", [self._group, name, self.time_ms])
+            yield Statement(f"DELETE {_OF_OWN_ROW}", [self._group, name, self.time_ms])
 
     def replicate_reads(self, dialect: str, message: Stored) -> Plain:
         """For a duplicate, make COMMIT wait until a synchronous replica has the earlier inbox row and its effect.
@@ -114,12 +114,12 @@ class InboxClaim:
         """
         unused = secrets.token_hex(16)
         row = (self._group, unused, message.topic, message.queue, message.offset, self.time_ms)
-        undo = Statement(f"DELETE {_OF_CLAIM}", [self._group, unused, self.time_ms])
+        undo = Statement(f"DELETE {_OF_OWN_ROW}", [self._group, unused, self.time_ms])
         yield from replicate_reads(dialect, Statement(*schema.insert_inbox(dialect, [row])), undo)
 
     def has_row(self, name: str) -> Generator[Statement, Rows, bool]:
-        """Return whether the inbox has this claim's row for the id."""
-        return bool((yield Statement(f"SELECT message_id {_OF_CLAIM}", [self._group, name, self.time_ms])).rows)
+        """Return whether the inbox has this insert's row for the id."""
+        return bool((yield Statement(f"SELECT message_id {_OF_OWN_ROW}", [self._group, name, self.time_ms])).rows)
 
     def confirm(
         self, adapter: Adapter, connection: object, name: str, guard: Guard | None, columns: Statement = _NO_COLUMNS
@@ -173,18 +173,18 @@ class InboxClaim:
     ) -> Generator[Statement, Rows, Sequence[object] | None]:
         """Return a row of one value and then `columns`, or None if the transaction no longer has the inbox row."""
         if dialect == "postgresql":
-            # At SERIALIZABLE, a read of the table would conflict with the claims of other workers.
+            # At SERIALIZABLE, a read of the table would conflict with the inserts of other workers.
             found = yield Statement(f"SELECT current_setting('tallymq.claim', true){columns.sql}", columns.parameters)
             is_held = text(found.rows[0][0]) == str(self.time_ms) or (yield from self.has_row(name))
             return found.rows[0] if is_held else None
         parameters = [*columns.parameters, self._group, name, self.time_ms]
-        found = yield Statement(f"SELECT message_id{columns.sql} {_OF_CLAIM}", parameters)
+        found = yield Statement(f"SELECT message_id{columns.sql} {_OF_OWN_ROW}", parameters)
         return found.rows[0] if found.rows else None
 
 
 def probe_inbox(dialect: str) -> Plain:
     """Query the inbox table, so that the driver raises if it is missing. Raises ConfigurationError."""
-    yield from InboxClaim("").has_row("0" * 32)
+    yield from InboxRows("").has_row("0" * 32)
     yield from require_key(dialect, "tallymq_inbox")
     try:
         yield from may_have_rows(dialect, "tallymq_pruned")
