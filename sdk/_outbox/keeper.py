@@ -15,8 +15,9 @@ from functools import partial
 from tallymq._base.failure_streak import FailureStreak
 from tallymq._base.formats import duration_text
 from tallymq._db.background_sql import BackgroundSql
+from tallymq._db.left_behind import LeftBehind
 from tallymq._db.steps import Rows, Statement
-from tallymq._outbox import keeping, kept_rows, kept_upkeep, leases, reading, resending
+from tallymq._outbox import keeping, kept_rows, kept_upkeep, leases, other_groups, reading, resending
 from tallymq._outbox.keeping import NOWHERE, History, Keeping
 from tallymq._outbox.kept_rows import Selection
 from tallymq._outbox.resending import Overruled, Progress
@@ -79,11 +80,14 @@ class Keeper:
         self._pruned_topic: str | None = None
         """The last topic that the running pass of pruning has finished. None between two passes."""
         self._problems: tuple[str, ...] = ()
+        self._left_behind = LeftBehind(
+            database, lambda dialect: other_groups.unsent_kept_rows(dialect, self._served), other_groups.describe_kept
+        )
         self.streak = FailureStreak("Pruning tallymq_sent")
 
     def health(self) -> Health:
         """Return its part of the client's health, which affects neither probe. Thread-safe."""
-        problems = self._problems
+        problems = self._problems + self._left_behind.health().problems
         return Health(is_live=True, problems=problems, background_problems=problems)
 
     def doubt(self) -> None:
@@ -119,6 +123,7 @@ class Keeper:
                 await self._settle_doubt()
         if self._standing is Standing.CURRENT and (known := self._kept) is not None:
             self._served = known.history
+            await self._left_behind.check()
         return self._standing is Standing.CURRENT
 
     @property
@@ -272,13 +277,18 @@ class Keeper:
         await self._database.run_in_time(partial(resending.begin, known=known, target=target))
         ends_ms = [overall.end_time_ms] if overall.HasField("end_time_ms") else []
         for topic in await self._database.run_in_time(lambda _dialect: kept_rows.topics(self._group)):
-            reply = await self._find_topic_end(former, topic, overall)
-            if _history_of(reply) != target:
+            reply = await self._find_topic_end(former, topic)
+            if reply is None:
+                # The overall end is the latest of any topic. After a recovery, this one may end much earlier.
+                ends_ms.append(overall.end_time_ms)
+                since_ms = 0
+            elif _history_of(reply) != target:
                 raise Overruled
-            if not reply.HasField("end_time_ms"):
+            elif reply.HasField("end_time_ms"):
+                ends_ms.append(reply.end_time_ms)
+                since_ms = reply.end_time_ms - MARGIN_MS
+            else:
                 continue
-            ends_ms.append(reply.end_time_ms)
-            since_ms = reply.end_time_ms - MARGIN_MS
             # A backup has the delayed messages that were shipped before it. A mirror copies one only when it is due.
             selection = Selection(self._group, topic, visible_ms=since_ms, sent_ms=0 if is_other_site else since_ms)
             step = partial(resending.put_back, former=former, target=target, selection=selection)
@@ -288,18 +298,15 @@ class Keeper:
         end_ms = min(ends_ms, default=None)
         await self._database.run_in_time(lambda dialect: resending.finish(dialect, self._group, former, target, end_ms))
 
-    async def _find_topic_end(
-        self, former: History, topic: str, overall: messaging_pb2.FindDataEndReply
-    ) -> messaging_pb2.FindDataEndReply:
+    async def _find_topic_end(self, former: History, topic: str) -> messaging_pb2.FindDataEndReply | None:
+        """Return None if the client lacks the grant for the topic."""
         try:
             return await self._find_end(former, topic)
         except Refused as error:
             if error.name != PERMISSION_DENIED:
                 raise
         # The backup may be older than the grant. The rows must not stop other topics, and are set aside until then.
-        return messaging_pb2.FindDataEndReply(
-            cluster=overall.cluster, epochs=overall.epochs, end_time_ms=overall.end_time_ms
-        )
+        return None
 
     async def _find_end(self, former: History, topic: str = "") -> messaging_pb2.FindDataEndReply:
         request = messaging_pb2.FindDataEndRequest(topic=topic, cluster=former.cluster, epochs=former.epochs)

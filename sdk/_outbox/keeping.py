@@ -60,7 +60,7 @@ class Keeping:
     token: int
     """The fencing token of the last round that kept its rows. If the source has another, some shipper keeps none."""
     complete_ms: int
-    """Every row that was shipped from this time on is kept."""
+    """Every row that was shipped from this time on is kept. Nothing is known of earlier messages."""
     unkept_ms: int
     """When a shipper was last found to keep no rows, on the database's clock."""
     resend_ms: int

@@ -52,8 +52,8 @@ def _switch_on(dialect: str, group: str, broker_ms: int) -> Plain:
     yield Statement("DELETE FROM tallymq_keeping WHERE producer_group = ?", [group])
     zeros = ", 0" * (len(fields(Keeping)) - 3)
     yield Statement(f"INSERT INTO tallymq_keeping ({keeping.COLUMNS}) VALUES (?, '', ''{zeros})", [group])  # noqa: S608 - constants
-    has_shipped = token > 1
-    yield from keeping.update(group, token=token, complete_ms=broker_ms if has_shipped else 0)
+    # A group that has never shipped a row may have sent half messages until now, and those leave no trace.
+    yield from keeping.update(group, token=token, complete_ms=broker_ms)
 
 
 def prune(dialect: str, known: Keeping, broker_ms: int, after: str) -> Generator[Statement, Rows, str | None]:

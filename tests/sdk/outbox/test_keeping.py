@@ -131,11 +131,12 @@ def test_old_rows_are_deleted_and_a_delayed_one_only_after_it_was_due(memory_bro
         send(tally, db, range(5))
         send(tally, db, range(3), "notices")
         send(tally, db, [5], delay=timedelta(days=2))
+        db.do("UPDATE tallymq_keeping SET complete_ms = 1")
         age(db, 3 * DAY_MS)
         send(tally, db, [6])
         wait_for("the pruning", lambda: db.count("tallymq_sent") <= 2, WAIT_S)
     assert db.count("tallymq_sent") == 2
-    assert state(db).complete_ms > 0
+    assert state(db).complete_ms > 1
 
 
 @pytest.mark.usefixtures("quick_upkeep")
@@ -155,9 +156,20 @@ def test_no_row_is_deleted_while_the_cluster_cannot_be_reached(memory_broker, db
 def test_the_doctor_compares_the_time_with_the_last_backup(memory_broker, db):
     with sender(memory_broker, db) as tally:
         commit(tally, db, [1])
+    db.do(f"UPDATE tallymq_keeping SET complete_ms = complete_ms - {7 * DAY_MS}")
     now = datetime.now(UTC)
     assert problems_of(db, last_backup=now - timedelta(days=1)) == []
     assert "A restore would lose" in problems_of(db, last_backup=now - timedelta(days=3))[0]
+
+
+def test_a_backup_from_the_time_of_half_messages_is_not_covered(memory_broker, db):
+    backup = datetime.now(UTC) - timedelta(hours=1)
+    with Tally(memory_broker.url, group="bank", database=db.url) as tally:
+        commit(tally, db, [1])
+    with sender(memory_broker, db) as tally:
+        send(tally, db, [2])
+    (problem,) = problems_of(db, last_backup=backup)
+    assert "A restore would lose" in problem
 
 
 @every_dialect

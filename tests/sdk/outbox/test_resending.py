@@ -9,9 +9,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tallymq import Tally
+from tallymq._db import left_behind
 from tallymq._outbox import keeper, kept_rows, resending
 from tallymq._outbox.keeping import NOWHERE
 from tallymq._transport.routes import Routes
+from tallymq.exceptions import refusal_error
+from tallymq.proto.refusals import Error
 from tests.support.nodes import Cluster
 from tests.support.restores import recover_from, restore
 from tests.support.sdk.keeping import HOUR_MS, age, commit, send, sender, state, wait_for_resend
@@ -224,6 +227,32 @@ def test_a_second_restore_of_the_same_backup_gets_the_rows_again(lost, cluster, 
         send(tally, db, [5])
         restore(cluster, backups)
         assert bodies_after(tally, cluster, db, 6) == [0, 1, 2, 3, 4, 5, 6]
+
+
+@pytest.mark.soak
+def test_a_topic_whose_end_is_denied_gets_all_its_kept_rows(lost, cluster, db, monkeypatch):
+    find_end = keeper.Keeper._find_end
+
+    async def without_the_grant(self, former, topic=""):
+        if topic:
+            raise refusal_error(Error.PERMISSION_DENIED)
+        return await find_end(self, former)
+
+    monkeypatch.setattr(keeper.Keeper, "_find_end", without_the_grant)
+    with sender(cluster, db) as tally:
+        assert bodies_after(tally, cluster, db, 5) == [0, 1, 0, 1, 2, 3, 4, 5]
+
+
+@pytest.mark.long
+def test_the_kept_rows_of_a_former_group_are_named_until_they_are_sent(lost, cluster, db, monkeypatch):
+    monkeypatch.setattr(keeper, "LOOK_S", 0.05)
+    monkeypatch.setattr(left_behind, "LOOK_S", 0.05)
+    with Tally(cluster.url, group="renamed", database=db.url, mode="outbox", keep_sent="2d") as renamed:
+        renamed.start()
+        wait_for("the problem", lambda: "--group bank" in "".join(renamed.health().background_problems), WAIT_S)
+        with sender(cluster, db) as tally:
+            assert bodies_after(tally, cluster, db, 5) == [0, 1, 2, 3, 4, 5]
+        wait_for("its end", lambda: not renamed.health().background_problems, WAIT_S)
 
 
 @pytest.mark.soak
