@@ -11,14 +11,53 @@ from tallymq._sink.numbers import NUMBER
 from tallymq._sink.templates import Template
 from tallymq._sink.values import Parameter
 
-_TOO_LONG, _OVERFLOW = "22001", "22003"
-_SYNTAX_ERRORS = {"42601", "54000", "XX000"}
-_MYSQL_OVERFLOW = 1690
-_FOREIGN_KEY = {"23503", 1216, 1217, 1451, 1452}
-_POSTGRESQL_PLAIN = ("23", "25", "40", "428", "42501", "53", "55", "57")
-_MYSQL_PLAIN = {1048, 1142, 1143, 1205, 1213, 1264, 1265, 1364, 1365, 1406, 1906, 3105, 3819, 4025, *_FOREIGN_KEY}
-"""The messages of these errors name only tables, columns and constraints."""
+# PostgreSQL's errors are SQLSTATEs, and MySQL's are numbers. The comments give their names in each database.
+_TOO_LONG = "22001"  # string_data_right_truncation
+_OVERFLOW = "22003"  # numeric_value_out_of_range
+_SYNTAX_ERRORS = {
+    "42601",  # syntax_error
+    "54000",  # program_limit_exceeded
+    "XX000",  # internal_error
+}
+_MYSQL_OVERFLOW = 1690  # ER_DATA_OUT_OF_RANGE
+_FOREIGN_KEY = {
+    "23503",  # foreign_key_violation
+    1216,  # ER_NO_REFERENCED_ROW
+    1217,  # ER_ROW_IS_REFERENCED
+    1451,  # ER_ROW_IS_REFERENCED_2
+    1452,  # ER_NO_REFERENCED_ROW_2
+}
+_POSTGRESQL_PLAIN = (
+    "23",  # integrity_constraint_violation
+    "25",  # invalid_transaction_state
+    "40",  # transaction_rollback
+    "428",  # datatype_mismatch, undefined_function and other mistakes in the statement
+    "42501",  # insufficient_privilege
+    "53",  # insufficient_resources
+    "55",  # object_not_in_prerequisite_state
+    "57",  # operator_intervention
+)
+"""Prefixes of the SQLSTATEs whose messages quote no value, and so may be logged."""
+_MYSQL_PLAIN = {
+    1048,  # ER_BAD_NULL_ERROR
+    1142,  # ER_TABLEACCESS_DENIED_ERROR
+    1143,  # ER_COLUMNACCESS_DENIED_ERROR
+    1205,  # ER_LOCK_WAIT_TIMEOUT
+    1213,  # ER_LOCK_DEADLOCK
+    1264,  # ER_WARN_DATA_OUT_OF_RANGE
+    1265,  # WARN_DATA_TRUNCATED
+    1364,  # ER_NO_DEFAULT_FOR_FIELD
+    1365,  # ER_DIVISION_BY_ZERO
+    1406,  # ER_DATA_TOO_LONG
+    1906,  # MariaDB's ER_WARNING_NON_DEFAULT_VALUE_FOR_GENERATED_COLUMN
+    3105,  # ER_NON_DEFAULT_VALUE_FOR_GENERATED_COLUMN
+    3819,  # ER_CHECK_CONSTRAINT_VIOLATED
+    4025,  # MariaDB's ER_CONSTRAINT_FAILED
+    *_FOREIGN_KEY,
+}
+"""The messages of these errors name only tables, columns and constraints, and so may be logged."""
 _MYSQL_NAMES = {1062: "duplicate key", 1292: "incorrect value", 1366: "incorrect value", 1644: "SIGNAL"}
+"""What the log says in place of a message that may quote a value."""
 
 
 def lacks_other_row(error: Exception) -> bool:
@@ -87,13 +126,18 @@ def _is_postgresql_cause(error: Exception, number: int, parameter: Parameter, va
         return named == number
     if not isinstance(value, str):
         return False
-    state, sizes = errors.sqlstate(error), parameter.type.sizes
+    state = errors.sqlstate(error)
+    sizes = parameter.type.sizes
     if state is None:
+        # The driver itself refuses a NUL, so the error has no SQLSTATE.
         return "\0" in value
     if sizes and parameter.type.element:
         return state == _TOO_LONG and parameter.type.element.name in str(error)
     if sizes and state == _OVERFLOW and parameter.type.kind == "decimal" and NUMBER.fullmatch(value):
-        return Decimal(value).copy_abs() >= Decimal(f"{'9' * sizes[0]}.5e{-sizes[-1] if len(sizes) == 2 else 0}")
+        precision = sizes[0]
+        scale = sizes[1] if len(sizes) == 2 else 0
+        # The least value that rounds up to one digit too many: 999.995 for numeric(5, 2).
+        return Decimal(value).copy_abs() >= Decimal(f"{'9' * precision}.5e{-scale}")
     if sizes and parameter.type.kind == "bit":
         return parameter.type.name in str(error) and len(value) != sizes[0]
     return state == _TOO_LONG and parameter.type.kind == "text" and bool(sizes) and len(value) > sizes[0]

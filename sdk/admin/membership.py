@@ -11,7 +11,7 @@ from typing import Literal
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._shared.cluster.joining import join_command
-from tallymq._shared.cluster.progress import UNENDED, Speed, line_of, picture_of
+from tallymq._shared.cluster.progress import UNENDED, Speed, line_of, progress_of
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin._calls import Caller, built, check_count, operation, optional_ms
 from tallymq.admin._reading import read, read_all, result
@@ -363,9 +363,9 @@ class MembershipOperations(Caller):
                 found = (await self._call(request, pb.GetOperationReply, timeout_s)).operation
                 if found.stage not in UNENDED:
                     return read(NodeOperation, found)
-                picture = picture_of(found, await self._survey(timeout_s))
+                reached = progress_of(found, await self._survey(timeout_s))
                 answered_s = time.monotonic()
-                line = line_of(found, picture, speed.left_s(picture.share, answered_s))
+                line = line_of(found, reached, speed.left_s(reached.share, answered_s))
             except TallyError as error:
                 if not error.retryable or time.monotonic() - answered_s >= PATIENCE_S:
                     raise

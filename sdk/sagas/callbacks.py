@@ -1,12 +1,25 @@
 """The SQL that tells the processes of a starter about each other's callbacks.
 
-A *registration* says that some process has a callback, so no other may end a saga in its place. Before the first
-registration, a saga without callbacks looks like one whose worker has yet to start. It ends, and leaves a *skipped*
-row, from which a later worker runs the callback.
+A saga's callback runs when the saga ends, but the process that ends it may not have that callback. Two kinds of row
+keep the callback from being lost:
 
-Both are rows of `tallymq_barrier`, which is created together with `tallymq_saga`, so they need no migration. Their keys
-sort after every step. A role that lacks rights on that table, or from which a policy may hide rows, notes a skipped
-callback in the saga's timeline instead.
+- A *registration* says that some process has the callback, so no other may end a saga in its place.
+- Before the first registration, a saga without callbacks looks like one whose worker has yet to start. It ends, and
+  leaves a *skipped* row. A later worker deletes that row and runs the callback.
+
+Both are rows of `tallymq_barrier`, which is created together with `tallymq_saga`, so they need no migration. They are
+not the barriers of steps, and give the columns other meanings:
+
+    step_id         `saga-KIND-STATE` for a registration, and `saga-KIND-STATE-TIME-STEP` for a skipped callback. KIND
+                    is a hash of the group and the saga's name, and STEP is the id of the saga's first step. These keys
+                    sort after every step's id, and the skipped ones by their time.
+    consumer_group  the starter's producer group
+    state           the final state that the callback is for
+    detail          the saga's name
+
+A role that lacks rights on that table, or from which a policy may hide rows, cannot use these rows. It falls back on a
+*note* in the saga's timeline, which stands for the skipped row. `noted` and `forget_noted` work on such notes, and all
+other methods on the rows.
 """
 
 from __future__ import annotations
@@ -24,8 +37,11 @@ from tallymq.sagas.protocol import Outcome, Phase, Reply, first_step_id, to_json
 from tallymq.sagas.store import NOTED_MS
 
 _SKIPPED_ENDING = re.compile(r"[0-9a-f]{12}-[0-9a-f]{46}")
+"""TIME-STEP, the end of a skipped row's key."""
 _NOTE = to_json({"event": SKIPPED})[1:-1]
+"""The note as it stands in the JSON of `tallymq_saga.progress`, without its braces."""
 _HAS_NOTE = "state = ? AND producer_group = ? AND saga_name = ? AND changed_ms >= ?"
+"""Selects the sagas with a note: `store.update` has added `NOTED_MS` to their `changed_ms`."""
 
 
 class CallbackRows:
@@ -57,7 +73,9 @@ class CallbackRows:
     def register(self, dialect: str, states: Collection[str]) -> Generator[Statement, Rows, set[str] | None]:
         """Register callbacks, outside a transaction. Return the same as `registered`."""
         found = yield from self.registered(dialect)
-        if found is None or found.issuperset(states) or not (yield from _is_writable(dialect)):
+        if found is None or found.issuperset(states):
+            return found
+        if not (yield from _is_writable(dialect)):
             return found
         yield from begin(dialect)
         for state in sorted(states):
@@ -81,8 +99,10 @@ class CallbackRows:
         keys: list[str] = []
         sql = "SELECT step_id FROM tallymq_barrier WHERE step_id > ? AND step_id < ? ORDER BY step_id LIMIT ?"
         for state in states:
+            # The range begins after the registration, and "~" sorts after the "-" of every skipped row.
             found = yield Statement(sql, [self.prefix + state, f"{self.prefix}{state}~", IDS_MAX])
             keys += [text(row[0]) for row in found.rows]
+        # A request is a reply for the saga's first step, which ends the key. Its detail names the row for `take`.
         return [Reply(key.rpartition("-")[2], Phase.ACTION, Outcome.RETRY, key) for key in keys]
 
     def noted(self, states: Collection[str]) -> Generator[Statement, Rows, list[Reply]]:

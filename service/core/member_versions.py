@@ -1,4 +1,14 @@
-"""Which state machine versions the members of the shards support, and which nodes hold upgrades."""
+"""Which state machine versions the members of the shards support, and which nodes hold upgrades.
+
+A node with the setting `hold_upgrades` is a *holder*. What a hold does depends on whether this node's replica of the
+metadata shard has recorded a version yet, which `are_formats_known` tells:
+
+- **The formats are known.** A hold stops every later version until the operator finishes the upgrade.
+- **They are not known, and this node leads the metadata shard.** So the cluster is new. It has no older release to go
+  back to, and a hold does not keep it from its first version.
+- **They are not known, and this node does not lead.** The cluster may be new, or this replica may be behind. The node
+  cannot tell, so a hold counts.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +27,12 @@ class MemberVersions:
     """Remembers what the peers report in their handshakes. `upgrade` raises versions by it."""
 
     def __init__(
-        self, node: str, host: Host, held: Callable[[], Iterable[Shard]], holds_upgrades: Callable[[str], bool]
+        self, node: str, host: Host, local_shards: Callable[[], Iterable[Shard]], holds_upgrades: Callable[[str], bool]
     ) -> None:
-        """`held` returns the shards with a replica here. `holds_upgrades` knows this node and the connected ones."""
+        """`local_shards` returns those with a replica here. `holds_upgrades` knows this node and the connected ones."""
         self._node = node
         self._host = host
-        self._held = held
+        self._local_shards = local_shards
         self._holds_upgrades = holds_upgrades
         self._reported_versions: dict[str, int] = {}
         self._reported_holds: dict[str, bool] = {}
@@ -40,7 +50,7 @@ class MemberVersions:
         return recorded_version(self._metadata.view) >= REFUNDS_VERSION
 
     @property
-    def _is_new(self) -> bool:
+    def _is_cluster_new(self) -> bool:
         """Whether the cluster has yet to choose its formats. Only the leader of the metadata shard can tell."""
         return self._metadata.is_leader and not self.are_formats_known
 
@@ -55,7 +65,7 @@ class MemberVersions:
             self._at_minimum.add(shard.number)
             return
         version = MACHINE_VERSION_MIN
-        if shard is self._metadata and self._is_new and self.upgrade_holders():
+        if shard is self._metadata and self._is_cluster_new and self.upgrade_holders():
             # The hold keeps a new cluster on its first version, so that must be the newest that the nodes so far have.
             version = min([STATE_MACHINE_VERSION, *filter(None, self._reported_versions.values())])
         # If this proposal fails, so does the command, whose caller gets the error.
@@ -71,11 +81,11 @@ class MemberVersions:
             return set()
         members = self._note_reports(self._metadata) | self._note_reports(shard)
         outdated = {each for each in members if self._reported_versions.get(each, 0) < version}
-        return outdated | self.upgrade_holders() if self._is_held() else outdated
+        return outdated | self.upgrade_holders() if self._is_upgrade_held() else outdated
 
     def upgrade_unfinished(self, shard: Shard, version: int) -> Refused:
         """Return the error for a call that needs a version which has `blockers`."""
-        if not self._is_held():
+        if not self._is_upgrade_held():
             return Refused(Error.UPGRADE_UNFINISHED, ", ".join(sorted(self.blockers(shard, version))))
         if self.are_formats_known:
             message = "The upgrade is held, and this request needs the new formats."
@@ -92,9 +102,9 @@ class MemberVersions:
         holders = {each for each, holds in self._reported_holds.items() if holds}
         return holders | {self._node} if self._holds_upgrades(self._node) else holders
 
-    def _is_held(self) -> bool:
+    def _is_upgrade_held(self) -> bool:
         """Return whether the versions beyond that of the metadata shard wait for the operator."""
-        return not self._is_new and bool(self.upgrade_holders())
+        return not self._is_cluster_new and bool(self.upgrade_holders())
 
     def _note_reports(self, shard: Shard) -> set[str]:
         """Remember what the other members of a shard have reported since this node started, and return them.
@@ -121,7 +131,7 @@ class MemberVersions:
 
     def _forget_non_members(self) -> None:
         self._is_forgetting = False
-        members = {each for shard in self._held() for each in (*shard.voters, *shard.learners)}
+        members = {each for shard in self._local_shards() for each in (*shard.voters, *shard.learners)}
         self._reported_versions = {
             each: reported for each, reported in self._reported_versions.items() if each in members
         }

@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 
 from tallymq._shared.cluster.joining import admitting
-from tallymq._shared.cluster.progress import Picture, Speed, line_of
+from tallymq._shared.cluster.progress import OperationProgress, Speed, line_of
 from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
@@ -191,13 +191,13 @@ def test_the_remaining_time_is_estimated_from_the_rate() -> None:
 
 
 def test_the_remaining_time_is_shown_until_completion() -> None:
-    picture = Picture(share=0.5, shards_done=1, shards=2, bytes_there=100 << 20, bytes_whole=200 << 20)
+    progress = OperationProgress(share=0.5, shards_done=1, shards=2, copied_bytes=100 << 20, total_bytes=200 << 20)
     line = "1 of 2 shards, 50 %, about 100.0 MiB of 200.0 MiB"
     running = operation(waits=False)
-    assert line_of(running, picture, None) == line
-    assert line_of(running, picture, 90.2) == f"{line}, about 1m30s left"
-    assert line_of(running, picture, 0.2) == f"{line}, about 1s left"
-    assert line_of(running, replace(picture, share=1.0), 0.2) == line.replace("50 %", "100 %")
+    assert line_of(running, progress, None) == line
+    assert line_of(running, progress, 90.2) == f"{line}, about 1m30s left"
+    assert line_of(running, progress, 0.2) == f"{line}, about 1s left"
+    assert line_of(running, replace(progress, share=1.0), 0.2) == line.replace("50 %", "100 %")
 
 
 def test_an_operation_that_was_not_done_is_a_failure(tallymq: Tallymq, server: Canned) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -35,6 +36,11 @@ ALL_MS = (1 << 63) - 1
 """As `Finished.before_time_ms`: the group has finished everything up to the checkpoints."""
 
 
+class _Cursor(NamedTuple):
+    id: bytes
+    state: CursorState
+
+
 def finished(draft: Draft, stream: Stream, group: str, site: str, own: tuple[Checkpoint, ...]) -> list[Finished]:
     """At the source `site`: return a group's progress for each origin. `own` is the mirror's read position."""
     cursors = {number: _cursor(draft, group, queue, number) for number, queue in stream.items()}
@@ -44,12 +50,13 @@ def finished(draft: Draft, stream: Stream, group: str, site: str, own: tuple[Che
     prefix = keys.mirror_position_key(stream[root].topic_id, root, "")
     copied = [each for _, each in draft.range(prefix, keys.end_of(prefix), SITES_MAX, MirrorPosition)]
     before_time_ms = dict.fromkeys([site, *(each.site for each in copied)], ALL_MS)
-    checkpoints = {**{each.site: each.checkpoints for each in copied}, site: own}
+    checkpoints = {each.site: each.checkpoints for each in copied} | {site: own}
+    # Begin with everything finished, and let each queue lower the times and the checkpoints.
     for number, queue in stream.items():
         cursor = cursors[number]
-        watermark = max(watermark_of(draft, *cursor) if cursor else 0, queue.first_offset)
+        watermark = max(watermark_of(draft, cursor.id, cursor.state) if cursor else 0, queue.first_offset)
         queue_id = keys.queue_id_of(queue.topic_id, number)
-        retried = _retried(draft, *cursor, range(watermark, queue.redriven_until), site, copied) if cursor else ()
+        retried = _retried(draft, cursor, range(watermark, queue.redriven_until), site, copied) if cursor else ()
         for origin, time_ms in retried:
             before_time_ms[origin] = min(before_time_ms[origin], time_ms)
         for first in _oldest_unfinished(draft, queue_id, number, watermark, site, copied):
@@ -74,35 +81,43 @@ def _before_disorder(done: Finished, disorder: Disorder | None) -> Finished:
 def _oldest_unfinished(
     draft: Draft, queue_id: bytes, number: int, watermark: int, site: str, copied: Sequence[MirrorPosition]
 ) -> Iterator[Origin]:
-    """Yield the first message of each origin at or after `watermark`, with the time 0 if the scan did not reach it."""
+    """Yield the first message of each origin at or after `watermark`, or `_start_of` if the scan did not reach it."""
     sought: set[str] = set()
     for count, entry in enumerate(entries_at(draft, queue_id, watermark)):
         if count == 0:
-            yield Origin(site, number, watermark + 1, entry.visible_ms)
+            yield Origin(site, queue=number, end_offset=watermark + 1, visible_time_ms=entry.visible_ms)
+            # Only a site whose copies were stored since this entry can have one in the rest of the queue.
             sought = {each.site for each in copied if each.stored_ms >= entry.visible_ms}
         origin = entry.source.origin
         if origin is not None and origin.site in sought and entry.redrive is None:
             sought.remove(origin.site)
             yield origin
         if not sought or count == ENTRIES_MAX:
-            yield from [Origin(each, 0, 1, 0) for each in sought]
+            yield from map(_start_of, sought)
             return
+
+
+def _start_of(site: str) -> Origin:
+    """Return the earliest message that a site can have. If that is unfinished, so are all of the site's messages."""
+    return Origin(site, queue=0, end_offset=1, visible_time_ms=0)
 
 
 def _retried(
-    draft: Draft, cursor_id: bytes, cursor: CursorState, offsets: range, site: str, copied: Sequence[MirrorPosition]
+    draft: Draft, cursor: _Cursor, offsets: range, site: str, copied: Sequence[MirrorPosition]
 ) -> Iterator[tuple[str, int]]:
     """Yield the origins and visible times of the group's retries among `offsets`. Their originals count as finished."""
     origins = {each.site for each in copied}
-    for count, entry in enumerate(entries_at(draft, cursor_id[keys.QUEUE_ID], offsets.start) if offsets else ()):
+    for count, entry in enumerate(entries_at(draft, cursor.id[keys.QUEUE_ID], offsets.start) if offsets else ()):
         if entry.first_offset >= offsets.stop:
             return
         if count == ENTRIES_MAX:
-            if cursor.offsets is not None:
+            if cursor.state.offsets is not None:
+                # An unread entry may be a retry, so the time 0 says that nothing of any origin is finished.
                 yield from [(each, 0) for each in (site, *origins)]
             return
-        mark, origin = entry.redrive, entry.source.origin
-        if mark is not None and mark.attempts and is_for(draft, cursor_id, entry):
+        mark = entry.redrive
+        origin = entry.source.origin
+        if mark is not None and mark.attempts and is_for(draft, cursor.id, entry):
             yield site, mark.visible_ms
             if origin is not None and origin.site in origins:
                 yield origin.site, origin.visible_time_ms
@@ -113,7 +128,7 @@ def advance_command(
 ) -> AdvanceGroup | None:
     """At the target `site`: return a command that skips messages that the group finished at the source, or None."""
     found = _cursor(draft, group, queue, number)
-    if found is None or found[1].clearing_from:
+    if found is None or found.state.clearing_from:
         return None
     if site in by_origin:
         # Stored data: the source knows of no disorder among the messages that it copied before 0.5.0.
@@ -141,7 +156,7 @@ def advance_command(
 def is_member(draft: Draft, stream: Stream, group: str) -> bool:
     """Return whether a group has a cursor on a stream, other than one that its departure is removing."""
     cursors = (_cursor(draft, group, queue, number) for number, queue in stream.items())
-    return any(not cursor.is_departing for _, cursor in filter(None, cursors))
+    return any(not cursor.state.is_departing for cursor in filter(None, cursors))
 
 
 def has_finished_after(
@@ -177,10 +192,10 @@ def _covers(done: Finished | None, origin: Origin, *, is_original: bool) -> bool
     )
 
 
-def _cursor(draft: Draft, name: str, queue: QueueState, number: int) -> tuple[bytes, CursorState] | None:
+def _cursor(draft: Draft, name: str, queue: QueueState, number: int) -> _Cursor | None:
     group = present(draft, name)
     if isinstance(group, Rejection):
         return None
     cursor_id = keys.cursor_id_of(queue.topic_id, number, group.number)
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
-    return None if cursor is None else (cursor_id, cursor)
+    return None if cursor is None else _Cursor(cursor_id, cursor)

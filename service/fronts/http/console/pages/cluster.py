@@ -12,7 +12,7 @@ from tallymq._base.formats import duration_text
 from tallymq._shared.cluster.health import HUNG_SYNC_MS, SLOW_SYNC_MS, UNUSABLE_SYNC_MS
 from tallymq._shared.cluster.joining import data_option, join_command
 from tallymq._shared.cluster.node_states import slow_nodes
-from tallymq._shared.cluster.progress import UNENDED, line_of, picture_of
+from tallymq._shared.cluster.progress import UNENDED, line_of, progress_of
 from tallymq._shared.cluster.steps import gist_of, split_warnings
 from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq._shared.cluster.upgrade import held_features
@@ -123,7 +123,7 @@ async def _operations(visit: Visit) -> list[pb.Operation] | None:
 async def _show(visit: Visit) -> View:
     found, operations = await asyncio.gather(survey(visit), _operations(visit))
     first = visit.number("first")
-    running = {each.operation: (each, picture_of(each, found)) for each in operations or () if each.stage in UNENDED}
+    running = {each.operation: (each, progress_of(each, found)) for each in operations or () if each.stage in UNENDED}
     shown = {
         "survey": found,
         "states": node_states(found),
