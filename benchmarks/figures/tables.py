@@ -138,8 +138,8 @@ def relay(lines: Sequence[str]) -> str:
             inserts = found[relayed(library)]
             # Round by round, because the machine's speed drifts.
             ratio = median(ours / theirs for ours, theirs in zip(rounds(inserts), rounds(halves), strict=True))
-            rows.append([library, str(callers), f"{number(halves):,.0f}", f"{number(inserts):,.0f}", f"{ratio:.1f}"])
-    return markdown(["library", "callers", "half messages, transfers/s", "the relay", "ratio"], sorted(rows))
+            rows.append([library, str(callers), f"{number(inserts):,.0f}", f"{ratio:.1f}"])
+    return markdown(["library", "callers", "the relay, transfers/s", "times the rate of half messages"], sorted(rows))
 
 
 def topics(lines: Sequence[str]) -> str:

@@ -83,7 +83,7 @@ def test_the_relay_is_compared_with_half_messages_round_by_round() -> None:
 
     printed = tables.relay(lines).splitlines()
 
-    assert printed[2:4] == ["| Go | 1 | 200 | 1,000 | 3.0 |", "| Go | 16 | 200 | 1,000 | 3.0 |"]
+    assert printed[2:4] == ["| Go | 1 | 1,000 | 3.0 |", "| Go | 16 | 1,000 | 3.0 |"]
 
 
 def test_the_leaders_limit_comes_from_the_busiest_node_of_each_round() -> None:
