@@ -2,6 +2,7 @@
 
 import json
 import re
+import runpy
 import shlex
 import subprocess
 import sys
@@ -49,6 +50,15 @@ def statements(step, bank):
     return (mysql if bank.dialect == "mysql" else postgresql).splitlines()
 
 
+def load_program(path):
+    """Save the page's receiver and sender as the functions of a program, and return its names."""
+    receiver, sender = (textwrap.indent(blocks(step, "python")[0], "    ") for step in (2, 3))
+    path.write_text(
+        f"def receive(tally, record_sale):\n{receiver}\ndef send(tally, db, place_order):\n{sender}", "utf-8"
+    )
+    return runpy.run_path(str(path))
+
+
 def run(operated, *lines):
     for words in lines:
         ran = operated.tallymq("--timeout", "60s", *words)
@@ -70,7 +80,8 @@ def record_sale(message, db):
 class Shop:
     """Runs the page's sender on two connections for each way of sending, and its receiver."""
 
-    def __init__(self, url, bank, stack):
+    def __init__(self, program, url, bank, stack):
+        self.program = program
         self.url = url
         self.bank = bank
         self.stack = stack
@@ -83,7 +94,7 @@ class Shop:
 
     def start_receiver(self):
         tally = self.client("stock")
-        exec(blocks(2, "python")[0], {"tally": tally, "record_sale": record_sale})
+        self.program["receive"](tally, record_sale)
         tally.start()
 
     def start_senders(self):
@@ -103,8 +114,7 @@ class Shop:
                 if way == "relay":
                     insert_order(db, customer)
                 else:
-                    names = {"tally": tally, "db": db, "place_order": partial(place_order, customer=customer)}
-                    exec(blocks(3, "python")[0], names)
+                    self.program["send"](tally, db, partial(place_order, customer=customer))
 
     def stop_senders(self):
         self.stopping.set()
@@ -174,7 +184,7 @@ def test_each_order_arrives_once_and_in_order_through_the_move_and_back_to_three
         operated.cluster.create_topic("orders", 6, order="key")
         add_node(operated, "node-4")
         add_node(operated, "node-5")
-        shop = Shop(operated.cluster.url, bank, stack)
+        shop = Shop(load_program(tmp_path / "shop.py"), operated.cluster.url, bank, stack)
 
         def queues(topic):
             return operated.ask("topic", "show", topic)["queues"]
