@@ -73,11 +73,15 @@ class MetricsServer:
                 async with asyncio.timeout(REQUEST_S if self._connections <= CONNECTIONS_MAX else 0):
                     request = await reader.readuntil(b"\r\n\r\n")
                     is_head = request.startswith(b"HEAD ")
-                    status, body = self._reply(b"GET" + request.removeprefix(b"HEAD") if is_head else request)
+                    status, text = self._reply(b"GET" + request.removeprefix(b"HEAD") if is_head else request)
+                    body = text.encode()
                     head = (
-                        f"Content-Type: text/plain; version=0.0.4\r\nContent-Length: {len(body)}\r\nConnection: close"
+                        f"HTTP/1.1 {status}\r\n"
+                        "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+                        f"Content-Length: {len(body)}\r\n"
+                        "Connection: close\r\n\r\n"
                     )
-                    writer.write(f"HTTP/1.1 {status}\r\n{head}\r\n\r\n{'' if is_head else body}".encode())
+                    writer.write(head.encode() + (b"" if is_head else body))
         finally:
             self._connections -= 1
             writer.close()

@@ -14,6 +14,7 @@ import pytest
 
 from tallymq import AsyncTally, Health, Step, Tally
 from tallymq._base import failure_streak
+from tallymq._base.metrics_server import MetricsServer
 from tallymq._consume.handlers import ABANDONED_THREADS_MAX
 from tallymq._outbox import schedule
 from tallymq._pruning import upkeep
@@ -210,6 +211,14 @@ async def test_a_probe_may_use_head_and_a_query():
                 reply = await reader.read()
             assert reply.split()[1] == status
             assert reply.endswith(b"\r\n\r\n")
+
+
+async def test_a_problem_that_is_not_ascii_arrives_whole():
+    listener = socket.create_server(("127.0.0.1", 0))
+    problem = "Verbindung zu „bücher“ verloren"
+    async with await MetricsServer(str, lambda: problem).start(listener):
+        reply = await asyncio.to_thread(get, listener.getsockname()[1], "/health")
+    assert reply == (503, f"{problem}\n")
 
 
 def get(port, page):
