@@ -18,7 +18,7 @@ TEST_WORKERS = $(or $(TEST_PROCESSES),$(shell echo $$(( 2 * $$(nproc 2>/dev/null
 SIMULATED_SEEDS ?= 4
 SIMULATED_MINUTES ?= 0.5
 PACKAGES := proto raftlog service sdk txn
-OURS := $(PACKAGES) tests examples benchmarks docs/site packaging/release
+OURS := $(PACKAGES) tests examples benchmarks docs/site packaging
 # These tests only read the project's files, so they run with the linters.
 CONVENTIONS := tests/test_tidy.py
 # Without it `python -m` would put this folder first on the path, and each package would be importable under two names.

@@ -156,8 +156,7 @@ def test_a_relay_gets_valid_options_its_url_from_a_secret_and_no_private_key(obj
     (container,) = template["spec"]["containers"]
     options = relay.commands["run"].make_context("run", container["command"][2:] + container["args"]).params
     assert (options["name"], options["listen_http"]) == ("outbox", f"0.0.0.0:{container['ports'][0]['containerPort']}")
-    secret = {"secretKeyRef": {"name": "bank", "key": "database-url"}}
-    assert {"name": URL_VARIABLE, "valueFrom": secret} in container["env"]
+    assert template["spec"]["volumes"][1]["secret"]["secretName"] == "bank"
     assert [each["key"] for each in template["spec"]["volumes"][0]["secret"]["items"]] == ["ca.pem"]
     assert objects["PodMonitor", "tallymq-relay"]["spec"]["selector"]["matchLabels"] == template["metadata"]["labels"]
 
@@ -170,7 +169,6 @@ def test_relays_and_sinks_read_their_url_from_a_file_that_follows_the_secret(obj
         folder, _, file = variables[FILE_VARIABLE]["value"].rpartition("/")
         (mount,) = [each for each in container["volumeMounts"] if each["mountPath"] == folder]
         (secret,) = [each["secret"] for each in pod["volumes"] if each["name"] == mount["name"]]
-        assert secret["secretName"] == variables[URL_VARIABLE]["valueFrom"]["secretKeyRef"]["name"]
         assert secret["items"] == [{"key": "database-url", "path": file}]
 
 

@@ -7,8 +7,6 @@ import runpy
 import pytest
 
 from tests.deployment.files import CHART
-from tests.support.nodes import Cluster
-from tests.support.ports import free_port
 
 SCRIPT = runpy.run_path(str(CHART / "files/check_upgrade.py"))
 HEALTHY, DOWN, SILENT, objection = (SCRIPT[name] for name in ("HEALTHY", "DOWN", "SILENT", "objection"))
@@ -71,23 +69,11 @@ def test_only_an_answer_without_reasons_or_with_too_few_voters_admits_a_stop():
     assert reasons_in("") is reasons_in('{"error": {}}') is None
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("requires_certificate", [False, pytest.param(True, marks=pytest.mark.soak)])
-def test_without_its_secret_only_a_lack_of_access_excuses_a_missing_answer(tmp_path, monkeypatch, requires_certificate):
-    def admits(servers, exit_code):
-        program = tmp_path / "tallymq"
-        program.write_text(f"#!/bin/sh\nexit {exit_code}\n")
-        program.chmod(0o700)
-        return not SCRIPT["why_not_stop"](servers, "node-1")
-
-    with Cluster.create(tmp_path, operator="operator") as cluster:
-        node = cluster.nodes[0]
-        node.environment = {"TALLYMQ_CLIENT_CERTIFICATE_REQUIRED": str(requires_certificate).lower()}
-        cluster.start()
-        monkeypatch.setenv("PATH", str(tmp_path))
-        monkeypatch.setenv("TALLYMQ_TLS_CA", str(tmp_path / "certs" / "ca.pem"))
-        closed = f"127.0.0.1:{free_port()}"
-        assert admits(closed, exit_code=5)
-        assert admits(node.client_address, exit_code=6)
-        for exit_code in (1, 5):
-            assert admits(f"{closed},{node.client_address}", exit_code) == requires_certificate
+@pytest.mark.parametrize(("exit_code", "is_admitted"), [(6, True), (5, False), (1, False)])
+def test_without_its_secret_only_a_denial_excuses_a_missing_answer(tmp_path, monkeypatch, exit_code, is_admitted):
+    program = tmp_path / "tallymq"
+    program.write_text(f"#!/bin/sh\nexit {exit_code}\n")
+    program.chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    objection = SCRIPT["why_not_stop"]("node-1:7070", "node-1")
+    assert (objection == "") == is_admitted

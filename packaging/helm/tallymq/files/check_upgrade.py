@@ -13,7 +13,6 @@ import http.client
 import json
 import os
 import re
-import socket
 import ssl
 import subprocess
 import sys
@@ -32,7 +31,6 @@ ACCESS_HINT = "The hook must reach port 7070, and with authorization it needs a 
 SECRET = Path("/etc/tallymq/check")
 NOT_ALLOWED = 6
 """The exit code of a command that lacks a credential."""
-HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 PEER_METRIC = re.compile(r'^tallymq_peer_connected[{]peer="([^"]+)"[}] ([01])', re.MULTILINE)
 
 
@@ -71,7 +69,7 @@ def probe(url: str) -> Pod:
         _, metrics = fetch(url, "/metrics")
     except TimeoutError:
         return Pod(name, SILENT)
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return Pod(name, DOWN)
     peers = {peer: value == "1" for peer, value in PEER_METRIC.findall(metrics)}
     return Pod(name, HEALTHY if status == http.HTTPStatus.OK else DOWN, only_lacks_leaders(health), peers)
@@ -82,7 +80,7 @@ def only_lacks_leaders(health: str) -> bool:
     try:
         details = json.loads(health)
         return "state" not in details and all(each["health"] in ("ok", "no leader") for each in details["shards"])
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return False
 
 
@@ -141,34 +139,8 @@ def reasons_in(output: str) -> list[str] | None:
     """
     try:
         return [each["message"] for each in json.loads(output)["reasons"] if each["check"] != "redundancy"]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return None
-
-
-def is_barred_from(server: str) -> bool:
-    """Return whether a network policy or TLS keeps the hook out. A node that accepts it and then hangs does not."""
-    host, _, port = server.rpartition(":")
-    try:
-        connection = socket.create_connection((host, int(port)), TIMEOUT_S)
-    except OSError:
-        return True
-    try:
-        if authority := os.environ.get("TALLYMQ_TLS_CA"):
-            tls = ssl.create_default_context(cafile=authority)
-            tls.set_alpn_protocols(["h2"])
-            connection = tls.wrap_socket(connection, server_hostname=host)
-        connection.sendall(HTTP2_PREFACE)
-        return not connection.recv(1)
-    except OSError as error:
-        return not isinstance(error, TimeoutError)
-    finally:
-        connection.close()
-
-
-def lacks_access(servers: str, exit_code: int) -> bool:
-    """Return whether the command gave no answer because the hook is not admitted, rather than for a fault."""
-    with ThreadPoolExecutor(16) as pool:
-        return exit_code == NOT_ALLOWED or all(pool.map(is_barred_from, servers.split(",")))
 
 
 def why_not_stop(servers: str, node: str) -> str:
@@ -178,8 +150,8 @@ def why_not_stop(servers: str, node: str) -> str:
         ran = subprocess.run(command, env=cli_environment(), capture_output=True, text=True, check=False)  # noqa: S603
         if (reasons := reasons_in(ran.stdout)) == []:
             return ""
-        if reasons is None and not any(SECRET.glob("*")) and lacks_access(servers, ran.returncode):
-            # An installation from before 0.4.0 may admit the hook to the probes alone, and must stay upgradable.
+        if ran.returncode == NOT_ALLOWED and not any(SECRET.glob("*")):
+            # A new installation has no user for the hook yet, and must stay upgradable.
             sys.stderr.write(f"Warning: {node} was only probed. {(ran.stderr or ran.stdout).strip()} {ACCESS_HINT}\n")
             return ""
     return f"{node} may not be stopped. {' '.join(reasons or [(ran.stderr or ran.stdout).strip(), ACCESS_HINT])}\n"

@@ -38,11 +38,8 @@ spec:
           env:
             - {name: TALLYMQ_SERVER, value: {{ include "tallymq.addresses" .root | quote }}}
             - {name: TALLYMQ_CLUSTER, value: {{ include "tallymq.cluster" .root | quote }}}
-            - name: TALLYMQ_DATABASE_URL
-              valueFrom:
-                secretKeyRef: {name: {{ quote $secret }}, key: database-url}
             {{- if not $hasOwnUrl }}
-            # Unlike a variable, the file follows the Secret. It overrides the variable, which older images read.
+            # Unlike a variable, the file follows the Secret. It would override a URL in extraEnv.
             - {name: TALLYMQ_DATABASE_URL_FILE, value: /etc/tallymq/database-url/url}
             {{- end }}
             {{- if .root.Values.tls.enabled }}

@@ -19,12 +19,6 @@ data:
     cluster = "{{ include "tallymq.cluster" $ }}"
     shards = {{ $.Values.bootstrap.shards }}
     replication_factor = {{ $.Values.bootstrap.replicationFactor }}
-    {{- if $.Values.tls.enabled }}
-    # For a pod of an earlier chart that restarts during an upgrade. Others have these as variables.
-    peer_certificate = "/run/tallymq/{{ $name }}-{{ . }}.pem"
-    peer_key = "/run/tallymq/{{ $name }}-{{ . }}-key.pem"
-    peer_ca = "/etc/tallymq/tls/ca.pem"
-    {{- end }}
     {{- range $ordinals }}
 
     [[members]]
