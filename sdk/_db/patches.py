@@ -17,9 +17,9 @@ from typing import Any
 from tallymq._db.guard.intercept import Overrides
 from tallymq.exceptions import ConfigurationError
 
-_NEEDS = {
+_NEEDS: dict[str, tuple[tuple[int, ...], tuple[int, ...], list[str]]] = {
     "aiomysql": (
-        (0, 1),
+        (0, 3),
         (1, 0),
         [
             "aiomysql:Cursor._show_warnings",
@@ -28,9 +28,9 @@ _NEEDS = {
             "aiomysql:Connection._request_authentication",
         ],
     ),
-    "aiosqlite": ((0, 17), (1, 0), ["aiosqlite:Connection._execute", "aiosqlite:Connection._conn"]),
+    "aiosqlite": ((0, 20), (1, 0), ["aiosqlite:Connection._execute", "aiosqlite:Connection._conn"]),
     "asyncpg": (
-        (0, 27),
+        (0, 31),
         (1, 0),
         [
             "asyncpg.pool:PoolConnectionProxy._con",
@@ -38,7 +38,7 @@ _NEEDS = {
         ],
     ),
     "psycopg": (
-        (3, 1),
+        (3, 2, 10),
         (4, 0),
         [
             "psycopg:Connection._exec_command",
@@ -46,9 +46,9 @@ _NEEDS = {
             "psycopg:Connection.wait",
         ],
     ),
-    "psycopg2": ((2, 9), (3, 0), []),
+    "psycopg2": ((2, 9, 11), (3, 0), []),
     "sqlalchemy": (
-        (2, 0),
+        (2, 0, 45),
         (3, 0),
         [
             "sqlalchemy.engine:Connection._handle_dbapi_exception",
@@ -57,21 +57,25 @@ _NEEDS = {
         ],
     ),
 }
-"""By package: the oldest supported version, the first version not known to work, and the private names in use."""
+"""By package: the oldest version that its extra allows, the first not known to work, and the private names in use."""
 
 
 def require(package: str) -> None:
     """Raise ConfigurationError unless the imported version of a package fits."""
     first, beyond, names = _NEEDS[package]
     version = sys.modules[package].__version__
-    hint = "Install {} {}.{} or later, below {}.{}, or upgrade TallyMQ.".format(package, *first, *beyond)
-    if not first <= tuple(map(int, re.findall(r"\d+", version)[:2])) < beyond:
+    hint = f"Install {package} {_dotted(first)} or later, below {_dotted(beyond)}, or upgrade TallyMQ."
+    if not first <= tuple(map(int, re.findall(r"\d+", version)[:3])) < beyond:
         raise ConfigurationError(f"The client cannot guard transactions with {package} {version}.", hint=hint)
     for name in names:
         try:
             pkgutil.resolve_name(name)
         except ImportError, AttributeError:
             raise ConfigurationError(f"{package} {version} lacks {name}, which the client needs.", hint=hint) from None
+
+
+def _dotted(version: tuple[int, ...]) -> str:
+    return ".".join(map(str, version))
 
 
 # aiosqlite

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import weakref
 
+from sqlalchemy import event
 from sqlalchemy.engine import Connection, RootTransaction
-
-from tallymq._sqlalchemy.connection_events import listen_on
 
 _watching: weakref.WeakKeyDictionary[RootTransaction, list[Changes]] = weakref.WeakKeyDictionary()
 
@@ -22,7 +21,7 @@ class Changes:
         """Whether a statement has changed data, or has tried to."""
         if (transaction := connection.get_transaction()) is not None:
             _watching.setdefault(transaction, []).append(self)
-            listen_on(connection, "before_cursor_execute", _note_statement)
+            event.listen(connection, "before_cursor_execute", _note_statement)
 
 
 def _note_statement(connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
