@@ -44,7 +44,7 @@ record Observations(ObservationRegistry registry) {
         var context = new SenderContext<Message>((carrier, name, value) ->
                 messages.set(index, messages.get(index).withHeader(name, value)));
         context.setCarrier(message);
-        return create("tallymq.publish", context, message.topic()).contextualName("send " + message.topic());
+        return create("tallymq.publish", context, "send", message.topic());
     }
 
     Trace trace(Listener.Options options, Delivery delivery) {
@@ -93,15 +93,19 @@ record Observations(ObservationRegistry registry) {
         var context = new ReceiverContext<Delivery>(
                 (carrier, name) -> carrier.headers().get(name));
         context.setCarrier(delivery);
-        return create("tallymq.listener", context, options.topic())
-                .contextualName("process " + options.topic())
+        return create("tallymq.listener", context, "process", options.topic())
                 .lowCardinalityKeyValue("messaging.consumer.group.name", options.group())
                 .highCardinalityKeyValue("messaging.message.id", delivery.id());
     }
 
-    private Observation create(String name, Observation.Context context, String topic) {
+    private Observation create(String name, Observation.Context context, String operation, String topic) {
         return Observation.createNotStarted(name, () -> context, registry)
+                .contextualName(operation + " " + topic)
+                .lowCardinalityKeyValue("messaging.system.name", "tallymq")
+                // Many backends still look for this earlier name.
                 .lowCardinalityKeyValue("messaging.system", "tallymq")
+                .lowCardinalityKeyValue("messaging.operation.name", operation)
+                .lowCardinalityKeyValue("messaging.operation.type", operation)
                 .lowCardinalityKeyValue("messaging.destination.name", topic);
     }
 }
