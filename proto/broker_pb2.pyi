@@ -287,7 +287,7 @@ class ClaimGroupReply(_message.Message):
     def __init__(self, must_wait: bool = ..., problem: _Optional[str] = ..., identify_again: bool = ..., token: _Optional[bytes] = ...) -> None: ...
 
 class ReceiveRequest(_message.Message):
-    __slots__ = ("topic", "consumer_group", "max_messages", "wait_ms", "lease_ms", "start_at_latest", "start_at_time_ms", "tags", "where", "decompress", "refund_expired", "manual_attempts", "max_per_key")
+    __slots__ = ("topic", "consumer_group", "max_messages", "wait_ms", "lease_ms", "start_at_latest", "start_at_time_ms", "tags", "where", "decompress", "manual_attempts", "max_per_key")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
@@ -298,7 +298,6 @@ class ReceiveRequest(_message.Message):
     TAGS_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
     DECOMPRESS_FIELD_NUMBER: _ClassVar[int]
-    REFUND_EXPIRED_FIELD_NUMBER: _ClassVar[int]
     MANUAL_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     MAX_PER_KEY_FIELD_NUMBER: _ClassVar[int]
     topic: str
@@ -311,10 +310,9 @@ class ReceiveRequest(_message.Message):
     tags: str
     where: str
     decompress: bool
-    refund_expired: bool
     manual_attempts: bool
     max_per_key: int
-    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., decompress: bool = ..., refund_expired: bool = ..., manual_attempts: bool = ..., max_per_key: _Optional[int] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., decompress: bool = ..., manual_attempts: bool = ..., max_per_key: _Optional[int] = ...) -> None: ...
 
 class ReceiveReply(_message.Message):
     __slots__ = ("messages",)

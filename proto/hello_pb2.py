@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19tallymq/proto/hello.proto\x12\x10tallymq.peers.v1\"\xb8\x03\n\x05Hello\x12\x16\n\x0e\x66ormat_version\x18\x01 \x01(\r\x12\x0f\n\x07\x63luster\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x13\n\x0bshard_count\x18\x04 \x01(\r\x12\x18\n\x10software_version\x18\x05 \x01(\t\x12\x0f\n\x07to_node\x18\x06 \x01(\t\x12\x11\n\tdirectory\x18\x07 \x01(\x0c\x12\r\n\x05start\x18\x08 \x01(\x04\x12\x0b\n\x03run\x18\t \x01(\x0c\x12\x17\n\x0fmachine_version\x18\n \x01(\r\x12\x0e\n\x06member\x18\x0b \x01(\t\x12\x16\n\x0e\x63lient_address\x18\x0c \x01(\t\x12\x14\n\x0cpeer_address\x18\r \x01(\t\x12\x15\n\rtakes_service\x18\x0e \x01(\x08\x12\x0e\n\x06\x61\x64mits\x18\x0f \x01(\x08\x12\x1a\n\x12replication_factor\x18\x10 \x01(\r\x12\x18\n\x10\x62ootstrap_digest\x18\x11 \x01(\x0c\x12\x14\n\x0c\x65\x61rlier_runs\x18\x12 \x03(\x0c\x12\x18\n\x10takes_heartbeats\x18\x13 \x01(\x08\x12\x16\n\x0eholds_upgrades\x18\x14 \x01(\x08\x12\r\n\x05\x65poch\x18\x64 \x01(\x04\"\xe9\x01\n\x12HandshakeRejection\x12;\n\x06reason\x18\x01 \x01(\x0e\x32+.tallymq.peers.v1.HandshakeRejection.Reason\"\x95\x01\n\x06Reason\x12\x16\n\x12REASON_UNSPECIFIED\x10\x00\x12\x1a\n\x16REASON_OTHER_DIRECTORY\x10\x01\x12\x1d\n\x19REASON_BOOTSTRAP_MISMATCH\x10\x02\x12\x1e\n\x1aREASON_DUPLICATE_DIRECTORY\x10\x03\x12\x18\n\x14REASON_EARLIER_EPOCH\x10\x64\x42*Z(tallymq.example/tallymq/internal/peersv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19tallymq/proto/hello.proto\x12\x10tallymq.peers.v1\"\x93\x03\n\x05Hello\x12\x16\n\x0e\x66ormat_version\x18\x01 \x01(\r\x12\x0f\n\x07\x63luster\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x13\n\x0bshard_count\x18\x04 \x01(\r\x12\x18\n\x10software_version\x18\x05 \x01(\t\x12\x0f\n\x07to_node\x18\x06 \x01(\t\x12\x11\n\tdirectory\x18\x07 \x01(\x0c\x12\r\n\x05start\x18\x08 \x01(\x04\x12\x0b\n\x03run\x18\t \x01(\x0c\x12\x17\n\x0fmachine_version\x18\n \x01(\r\x12\x0e\n\x06member\x18\x0b \x01(\t\x12\x16\n\x0e\x63lient_address\x18\x0c \x01(\t\x12\x14\n\x0cpeer_address\x18\r \x01(\t\x12\x0e\n\x06\x61\x64mits\x18\x0f \x01(\x08\x12\x1a\n\x12replication_factor\x18\x10 \x01(\r\x12\x18\n\x10\x62ootstrap_digest\x18\x11 \x01(\x0c\x12\x14\n\x0c\x65\x61rlier_runs\x18\x12 \x03(\x0c\x12\x16\n\x0eholds_upgrades\x18\x14 \x01(\x08\x12\r\n\x05\x65poch\x18\x64 \x01(\x04J\x04\x08\x0e\x10\x0fJ\x04\x08\x13\x10\x14\"\xe9\x01\n\x12HandshakeRejection\x12;\n\x06reason\x18\x01 \x01(\x0e\x32+.tallymq.peers.v1.HandshakeRejection.Reason\"\x95\x01\n\x06Reason\x12\x16\n\x12REASON_UNSPECIFIED\x10\x00\x12\x1a\n\x16REASON_OTHER_DIRECTORY\x10\x01\x12\x1d\n\x19REASON_BOOTSTRAP_MISMATCH\x10\x02\x12\x1e\n\x1aREASON_DUPLICATE_DIRECTORY\x10\x03\x12\x18\n\x14REASON_EARLIER_EPOCH\x10\x64\x42*Z(tallymq.example/tallymq/internal/peersv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,9 +33,9 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z(tallymq.example/tallymq/internal/peersv1'
   _globals['_HELLO']._serialized_start=48
-  _globals['_HELLO']._serialized_end=488
-  _globals['_HANDSHAKEREJECTION']._serialized_start=491
-  _globals['_HANDSHAKEREJECTION']._serialized_end=724
-  _globals['_HANDSHAKEREJECTION_REASON']._serialized_start=575
-  _globals['_HANDSHAKEREJECTION_REASON']._serialized_end=724
+  _globals['_HELLO']._serialized_end=451
+  _globals['_HANDSHAKEREJECTION']._serialized_start=454
+  _globals['_HANDSHAKEREJECTION']._serialized_end=687
+  _globals['_HANDSHAKEREJECTION_REASON']._serialized_start=538
+  _globals['_HANDSHAKEREJECTION_REASON']._serialized_end=687
 # @@protoc_insertion_point(module_scope)

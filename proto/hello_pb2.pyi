@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Hello(_message.Message):
-    __slots__ = ("format_version", "cluster", "node", "shard_count", "software_version", "to_node", "directory", "start", "run", "machine_version", "member", "client_address", "peer_address", "takes_service", "admits", "replication_factor", "bootstrap_digest", "earlier_runs", "takes_heartbeats", "holds_upgrades", "epoch")
+    __slots__ = ("format_version", "cluster", "node", "shard_count", "software_version", "to_node", "directory", "start", "run", "machine_version", "member", "client_address", "peer_address", "admits", "replication_factor", "bootstrap_digest", "earlier_runs", "holds_upgrades", "epoch")
     FORMAT_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -22,12 +22,10 @@ class Hello(_message.Message):
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
-    TAKES_SERVICE_FIELD_NUMBER: _ClassVar[int]
     ADMITS_FIELD_NUMBER: _ClassVar[int]
     REPLICATION_FACTOR_FIELD_NUMBER: _ClassVar[int]
     BOOTSTRAP_DIGEST_FIELD_NUMBER: _ClassVar[int]
     EARLIER_RUNS_FIELD_NUMBER: _ClassVar[int]
-    TAKES_HEARTBEATS_FIELD_NUMBER: _ClassVar[int]
     HOLDS_UPGRADES_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     format_version: int
@@ -43,15 +41,13 @@ class Hello(_message.Message):
     member: str
     client_address: str
     peer_address: str
-    takes_service: bool
     admits: bool
     replication_factor: int
     bootstrap_digest: bytes
     earlier_runs: _containers.RepeatedScalarFieldContainer[bytes]
-    takes_heartbeats: bool
     holds_upgrades: bool
     epoch: int
-    def __init__(self, format_version: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., shard_count: _Optional[int] = ..., software_version: _Optional[str] = ..., to_node: _Optional[str] = ..., directory: _Optional[bytes] = ..., start: _Optional[int] = ..., run: _Optional[bytes] = ..., machine_version: _Optional[int] = ..., member: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., takes_service: bool = ..., admits: bool = ..., replication_factor: _Optional[int] = ..., bootstrap_digest: _Optional[bytes] = ..., earlier_runs: _Optional[_Iterable[bytes]] = ..., takes_heartbeats: bool = ..., holds_upgrades: bool = ..., epoch: _Optional[int] = ...) -> None: ...
+    def __init__(self, format_version: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., shard_count: _Optional[int] = ..., software_version: _Optional[str] = ..., to_node: _Optional[str] = ..., directory: _Optional[bytes] = ..., start: _Optional[int] = ..., run: _Optional[bytes] = ..., machine_version: _Optional[int] = ..., member: _Optional[str] = ..., client_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., admits: bool = ..., replication_factor: _Optional[int] = ..., bootstrap_digest: _Optional[bytes] = ..., earlier_runs: _Optional[_Iterable[bytes]] = ..., holds_upgrades: bool = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class HandshakeRejection(_message.Message):
     __slots__ = ("reason",)

@@ -136,14 +136,6 @@ class Shipment(_message.Message):
     epoch: int
     def __init__(self, source: _Optional[bytes] = ..., token: _Optional[int] = ..., rows: _Optional[bytes] = ..., batches: _Optional[_Iterable[_Union[Batch, _Mapping]]] = ..., epoch: _Optional[int] = ...) -> None: ...
 
-class EnableShipmentsRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
-
-class EnableShipmentsReply(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
-
 class FenceSourceRequest(_message.Message):
     __slots__ = ("topic", "source", "token")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -861,7 +853,7 @@ class WatchRoutesRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class RouteReply(_message.Message):
-    __slots__ = ("cluster", "nodes", "shards", "topics", "time_ms", "forwards", "node", "heartbeat_ms", "spread_ms", "epoch")
+    __slots__ = ("cluster", "nodes", "shards", "topics", "time_ms", "forwards", "node", "heartbeat_ms", "spread_ms", "release", "epoch")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
@@ -871,6 +863,7 @@ class RouteReply(_message.Message):
     NODE_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_MS_FIELD_NUMBER: _ClassVar[int]
     SPREAD_MS_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     nodes: _containers.RepeatedCompositeFieldContainer[RouteNode]
@@ -881,8 +874,9 @@ class RouteReply(_message.Message):
     node: str
     heartbeat_ms: int
     spread_ms: int
+    release: str
     epoch: int
-    def __init__(self, cluster: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[RouteNode, _Mapping]]] = ..., shards: _Optional[_Iterable[_Union[RouteShard, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[RouteTopic, _Mapping]]] = ..., time_ms: _Optional[int] = ..., forwards: bool = ..., node: _Optional[str] = ..., heartbeat_ms: _Optional[int] = ..., spread_ms: _Optional[int] = ..., epoch: _Optional[int] = ...) -> None: ...
+    def __init__(self, cluster: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[RouteNode, _Mapping]]] = ..., shards: _Optional[_Iterable[_Union[RouteShard, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[RouteTopic, _Mapping]]] = ..., time_ms: _Optional[int] = ..., forwards: bool = ..., node: _Optional[str] = ..., heartbeat_ms: _Optional[int] = ..., spread_ms: _Optional[int] = ..., release: _Optional[str] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class RouteNode(_message.Message):
     __slots__ = ("node", "client_address", "disconnected")

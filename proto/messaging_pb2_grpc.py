@@ -60,11 +60,6 @@ class MessagingStub(object):
                 request_serializer=tallymq_dot_proto_dot_messaging__pb2.ProduceRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_messaging__pb2.ProduceReply.FromString,
                 _registered_method=True)
-        self.EnableShipments = channel.unary_unary(
-                '/tallymq.v1.Messaging/EnableShipments',
-                request_serializer=tallymq_dot_proto_dot_messaging__pb2.EnableShipmentsRequest.SerializeToString,
-                response_deserializer=tallymq_dot_proto_dot_messaging__pb2.EnableShipmentsReply.FromString,
-                _registered_method=True)
         self.FenceSource = channel.unary_unary(
                 '/tallymq.v1.Messaging/FenceSource',
                 request_serializer=tallymq_dot_proto_dot_messaging__pb2.FenceSourceRequest.SerializeToString,
@@ -176,13 +171,6 @@ class MessagingServicer(object):
 
     def Produce(self, request_iterator, context):
         """Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def EnableShipments(self, request, context):
-        """Lets outbox shippers publish shipments. Any node serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -321,11 +309,6 @@ def add_MessagingServicer_to_server(servicer, server):
                     servicer.Produce,
                     request_deserializer=tallymq_dot_proto_dot_messaging__pb2.ProduceRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_messaging__pb2.ProduceReply.SerializeToString,
-            ),
-            'EnableShipments': grpc.unary_unary_rpc_method_handler(
-                    servicer.EnableShipments,
-                    request_deserializer=tallymq_dot_proto_dot_messaging__pb2.EnableShipmentsRequest.FromString,
-                    response_serializer=tallymq_dot_proto_dot_messaging__pb2.EnableShipmentsReply.SerializeToString,
             ),
             'FenceSource': grpc.unary_unary_rpc_method_handler(
                     servicer.FenceSource,
@@ -539,33 +522,6 @@ class Messaging(object):
             '/tallymq.v1.Messaging/Produce',
             tallymq_dot_proto_dot_messaging__pb2.ProduceRequest.SerializeToString,
             tallymq_dot_proto_dot_messaging__pb2.ProduceReply.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def EnableShipments(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/tallymq.v1.Messaging/EnableShipments',
-            tallymq_dot_proto_dot_messaging__pb2.EnableShipmentsRequest.SerializeToString,
-            tallymq_dot_proto_dot_messaging__pb2.EnableShipmentsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -67,8 +67,6 @@ class MessagingStub:
     """Rolls back half messages."""
     Produce: _grpc.StreamStreamMultiCallable[_messaging_pb2.ProduceRequest, _messaging_pb2.ProduceReply]
     """Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send."""
-    EnableShipments: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.EnableShipmentsRequest, _messaging_pb2.EnableShipmentsReply]
-    """Lets outbox shippers publish shipments. Any node serves it."""
     FenceSource: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.FenceSourceRequest, _messaging_pb2.FenceSourceReply]
     """Takes a topic over from the earlier outbox shippers of a source. Any node serves it."""
     FindDataEnd: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.FindDataEndRequest, _messaging_pb2.FindDataEndReply]
@@ -117,8 +115,6 @@ class MessagingAsyncStub(MessagingStub):
     """Rolls back half messages."""
     Produce: _aio.StreamStreamMultiCallable[_messaging_pb2.ProduceRequest, _messaging_pb2.ProduceReply]  # type: ignore[assignment]
     """Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send."""
-    EnableShipments: _aio.UnaryUnaryMultiCallable[_messaging_pb2.EnableShipmentsRequest, _messaging_pb2.EnableShipmentsReply]  # type: ignore[assignment]
-    """Lets outbox shippers publish shipments. Any node serves it."""
     FenceSource: _aio.UnaryUnaryMultiCallable[_messaging_pb2.FenceSourceRequest, _messaging_pb2.FenceSourceReply]  # type: ignore[assignment]
     """Takes a topic over from the earlier outbox shippers of a source. Any node serves it."""
     FindDataEnd: _aio.UnaryUnaryMultiCallable[_messaging_pb2.FindDataEndRequest, _messaging_pb2.FindDataEndReply]  # type: ignore[assignment]
@@ -194,14 +190,6 @@ class MessagingServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_messaging_pb2.ProduceReply], _abc.AsyncIterator[_messaging_pb2.ProduceReply]]:
         """Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send."""
-
-    @_abc_1.abstractmethod
-    def EnableShipments(
-        self,
-        request: _messaging_pb2.EnableShipmentsRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_messaging_pb2.EnableShipmentsReply, _abc.Awaitable[_messaging_pb2.EnableShipmentsReply]]:
-        """Lets outbox shippers publish shipments. Any node serves it."""
 
     @_abc_1.abstractmethod
     def FenceSource(

@@ -134,6 +134,19 @@ func (b *broker) setClock(timeMs int64, byLeader bool) {
 	}
 }
 
+// serverReleaseMin is the oldest release of a server that this client works with.
+var serverReleaseMin = []int{0, 11}
+
+// isTooOld reports whether a route shows that its server is older than serverReleaseMin.
+func isTooOld(reply *pb.RouteReply) bool {
+	var major, minor int
+	if _, err := fmt.Sscanf(reply.Release, "%d.%d", &major, &minor); err != nil {
+		// Servers up to 0.11.0 name no release. Only the first few of them can be told from 0.11.0.
+		return reply.HeartbeatMs == 0
+	}
+	return slices.Compare([]int{major, minor}, serverReleaseMin) < 0
+}
+
 // ask returns the first reply to a Route call, and the address that it came from.
 func (b *broker) ask(ctx context.Context, turn int, topics []string) (*pb.RouteReply, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
@@ -163,8 +176,8 @@ func (b *broker) ask(ctx context.Context, turn int, topics []string) (*pb.RouteR
 				defer time.AfterFunc(slowHedgeAfter, func() { b.doubt(address) }).Stop()
 				err := b.call(ctx, target{address: address}, pb.Messaging_Route_FullMethodName,
 					&pb.RouteRequest{Topics: topics}, reply)
-				if err == nil && reply.HeartbeatMs == 0 {
-					// Such a server would silently ignore options that this client relies on. Later ones refuse what they lack.
+				if err == nil && isTooOld(reply) {
+					// Such a server would silently ignore options that this client relies on.
 					err = &Error{Name: "UPGRADE_UNFINISHED", Message: address + " is too old for this client.", Hint: serversFirst, definite: true}
 				}
 				answers <- answer{reply, address, err, time.Since(began)}

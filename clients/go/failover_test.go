@@ -165,6 +165,13 @@ func (oldServer) Route(context.Context, *pb.RouteRequest) (*pb.RouteReply, error
 	return &pb.RouteReply{Shards: []*pb.RouteShard{{Leader: "node-1", Term: 1}}}, nil
 }
 
+func TestAServerIsJudgedByTheReleaseThatItNames(t *testing.T) {
+	t.Parallel()
+	for release, want := range map[string]bool{"": false, "0.9.0": true, "0.11.0": false, "1.0.0rc1": false} {
+		equal(t, isTooOld(&pb.RouteReply{Release: release, HeartbeatMs: 1}), want)
+	}
+}
+
 func TestAServerThatIsTooOldIsRefusedByName(t *testing.T) {
 	t.Parallel()
 	listener := listen(t)

@@ -36,13 +36,10 @@ def test_group_show_prints_the_time_to_drain_of_each_topic(tallymq: Tallymq, ser
     )
 
 
-def test_a_rate_per_minute_is_shown_as_given_and_fails_if_it_was_ignored(tallymq: Tallymq, server: Canned) -> None:
+def test_a_rate_per_minute_is_shown_as_given(tallymq: Tallymq, server: Canned) -> None:
     group = admin.Group(name="reports", options={"max_rate": 1, "max_rate_per_hour": 1_200})
     server.will("UpdateGroup", admin.UpdateGroupReply(group=group))
     assert " 20/m\n" in tallymq("group", "update", "reports", "--max-rate", "20/m").out
-    group.options.ClearField("max_rate_per_hour")
-    server.will("UpdateGroup", admin.UpdateGroupReply(group=group))
-    assert "rounded its limit to 1/s" in tallymq("group", "update", "reports", "--max-rate", "20/m").err
 
 
 def test_group_show_prints_the_lag(tallymq: Tallymq, server: Canned) -> None:

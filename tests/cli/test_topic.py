@@ -255,12 +255,8 @@ def test_a_first_size_limit_advises_a_restart_of_the_senders(tallymq, server, ol
     assert (done.code, "Restart those senders" in done.err) == (0, is_advised)
 
 
-def test_priorities_are_not_silently_ignored(tallymq: Tallymq, server: Canned) -> None:
+def test_priorities_are_refused_together_with_key_order(tallymq: Tallymq) -> None:
     assert tallymq("topic", "create", "jobs", "--priority", "--order", "key").code == 2
-    server.will("CreateTopic", admin.CreateTopicReply(topic=replies.topic()))
-    assert tallymq("topic", "create", "jobs", "--priority").code == 7
-    server.will("CreateTopic", Refuse("UPGRADE_UNFINISHED"))
-    assert tallymq("topic", "create", "jobs", "--priority").code == 1
 
 
 def test_show_names_the_groups_that_hold_back_retention(tallymq: Tallymq, server: Canned) -> None:

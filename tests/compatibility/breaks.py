@@ -16,7 +16,16 @@ class FailingProgram(NamedTuple):
 PROGRAMS: list[FailingProgram] = []
 
 _AWAITED = "counts as a coroutine function for frameworks"
+_LISTENER_RULE = "remove `listener_rule`"
+_REFUND = "Remove `refund_expired`"
+_SHIPMENTS = "`EnableShipments` is gone"
 SURFACE = {
+    "http POST /v1/topics/*/groups/*/receive query $.refund_expired": _REFUND,
+    "http POST /v1/topics/*/groups/*/receive/binary query $.refund_expired": _REFUND,
+    "protobuf tallymq.v1.Messaging EnableShipments": _SHIPMENTS,
+    "protobuf tallymq.v1.ReceiveRequest 12": _REFUND,
+    "python tallymq.AsyncTally()": _LISTENER_RULE,
+    "python tallymq.Tally()": _LISTENER_RULE,
     "python tallymq.AsyncReceivedMessage.*": _AWAITED,
     "python tallymq.AsyncSaga.start": _AWAITED,
     "python tallymq.AsyncTally.publish": _AWAITED,
@@ -26,6 +35,24 @@ SURFACE = {
 
 A `*` stands for one name. It covers no signature, and nothing that is gone.
 """
+
+GO = {
+    "RefuseRenamed": "remove `RefuseRenamed`",
+    "ReserveConnection": "`ReserveConnection`",
+    "RefundExpired": _REFUND,
+    "EnableShipments": _SHIPMENTS,
+}
+"""The step for each removed name of the Go library. A name also covers the generated ones that contain it."""
+
+_JAVA_RENAME = "remove `refuseRenamed` and `tallymq.refuse-renamed`"
+JAVA = {"tallymq.TallyClient$Builder.refuseRenamed(boolean):METHOD_REMOVED": _JAVA_RENAME}
+"""The step for each incompatible change that japicmp reports."""
+
+SPRING_SETTINGS = {"tallymq.refuse-renamed": _JAVA_RENAME}
+"""The step for each removed setting of the starter."""
+
+NODE_OPTIONS = {"refuseRenamed": "Node.js: remove `refuseRenamed`"}
+"""The step for each removed option of the Node.js package."""
 
 
 def rule_for(name: str, *, is_gone: bool) -> str:

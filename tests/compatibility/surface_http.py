@@ -73,7 +73,7 @@ def _consume(http: Http) -> None:
     http.note("POST nack", {"receipts": [event["tallymqreceipt"]], "dead_letter": True, "reason": "unwanted"})
     http.note(f"POST {GROUP}/receive/binary?wait_ms=60000")
     http.note("POST topics/web/read", {"start_at_earliest": True, "wait_ms": 60_000})
-    (message,) = http.note(f"{receive}&refund_expired=true&decompress=true")["messages"]
+    (message,) = http.note(f"{receive}&decompress=true")["messages"]
     http.note("POST release", {"receipts": [message["receipt"]]})
     (again,) = http.note(f"{receive}&max_per_key=2")["messages"]
     http.api.call("POST release", {"receipts": [again["receipt"]], "delay_ms": 3_600_000})

@@ -17,7 +17,14 @@ from tests.compatibility.internals import Rpc
 from tests.compatibility.schemas import schema_facts
 
 PROGRAM = ("-m", "tests.compatibility.surface_peers")
-RETIRED = ("group_queues", "mqtt.check_client", "mqtt.find_levels", "mqtt.retain", "since_acknowledgement_ms")
+RETIRED = (
+    "enable_shipments",
+    "group_queues",
+    "mqtt.check_client",
+    "mqtt.find_levels",
+    "mqtt.retain",
+    "since_acknowledgement_ms",
+)
 """The calls and queries that the last release served only for the release before it."""
 
 

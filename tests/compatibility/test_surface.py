@@ -11,7 +11,16 @@ import click
 import msgspec
 import pytest
 
-from tests.compatibility.breaks import PROGRAMS, SURFACE, rule_for, upgrading_steps
+from tests.compatibility.breaks import (
+    GO,
+    JAVA,
+    NODE_OPTIONS,
+    PROGRAMS,
+    SPRING_SETTINGS,
+    SURFACE,
+    rule_for,
+    upgrading_steps,
+)
 from tests.compatibility.comparison import breaks
 from tests.compatibility.releases import cases, recordings, run_python
 from tests.compatibility.schemas import schema_facts
@@ -48,7 +57,8 @@ def test_everything_that_a_release_offered_is_still_there(current):
 
 
 def test_each_intended_break_has_its_step_in_the_changelog():
-    steps = [*SURFACE.values(), *(program.step for program in PROGRAMS)]
+    steps = [step for table in (SURFACE, GO, JAVA, SPRING_SETTINGS, NODE_OPTIONS) for step in table.values()]
+    steps += [program.step for program in PROGRAMS]
     assert [step for step in steps if step not in upgrading_steps()] == []
 
 

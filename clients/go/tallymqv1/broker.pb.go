@@ -1677,7 +1677,6 @@ type ReceiveRequest struct {
 	Tags          string                 `protobuf:"bytes,8,opt,name=tags,proto3" json:"tags,omitempty"`                                             // Optional: the group's filter, `a || b` or `*`. See docs/guides/filters.md.
 	Where         string                 `protobuf:"bytes,9,opt,name=where,proto3" json:"where,omitempty"`                                           // Optional: an SQL-92 condition on headers. With neither, an operator's applies.
 	Decompress    bool                   `protobuf:"varint,11,opt,name=decompress,proto3" json:"decompress,omitempty"`                               // Return compressed bodies decompressed, unless they are damaged or too large.
-	RefundExpired bool                   `protobuf:"varint,12,opt,name=refund_expired,json=refundExpired,proto3" json:"refund_expired,omitempty"`    // Has no effect: an expired lease is always refunded.
 	// A lease that runs out uses no attempt, and makes its message a suspect: it may have killed the consumer. A reply
 	// with a suspect has no other message, and that lease does use an attempt if it runs out.
 	// With manual_attempts, for a process that runs several handlers at once, suspects may come with other messages, and
@@ -1786,13 +1785,6 @@ func (x *ReceiveRequest) GetWhere() string {
 func (x *ReceiveRequest) GetDecompress() bool {
 	if x != nil {
 		return x.Decompress
-	}
-	return false
-}
-
-func (x *ReceiveRequest) GetRefundExpired() bool {
-	if x != nil {
-		return x.RefundExpired
 	}
 	return false
 }
@@ -2669,7 +2661,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\tmust_wait\x18\x01 \x01(\bR\bmustWait\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x12%\n" +
 	"\x0eidentify_again\x18\x03 \x01(\bR\ridentifyAgain\x12\x14\n" +
-	"\x05token\x18\x04 \x01(\fR\x05token\"\xaf\x03\n" +
+	"\x05token\x18\x04 \x01(\fR\x05token\"\x8e\x03\n" +
 	"\x0eReceiveRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12%\n" +
 	"\x0econsumer_group\x18\x02 \x01(\tR\rconsumerGroup\x12!\n" +
@@ -2682,10 +2674,9 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x05where\x18\t \x01(\tR\x05where\x12\x1e\n" +
 	"\n" +
 	"decompress\x18\v \x01(\bR\n" +
-	"decompress\x12%\n" +
-	"\x0erefund_expired\x18\f \x01(\bR\rrefundExpired\x12'\n" +
+	"decompress\x12'\n" +
 	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\x12\x1e\n" +
-	"\vmax_per_key\x18\x0e \x01(\rR\tmaxPerKey\"G\n" +
+	"\vmax_per_key\x18\x0e \x01(\rR\tmaxPerKeyJ\x04\b\f\x10\r\"G\n" +
 	"\fReceiveReply\x127\n" +
 	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xb4\x06\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +

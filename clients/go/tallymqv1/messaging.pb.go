@@ -680,7 +680,7 @@ type PublishRequest struct {
 	Batches []*Batch `protobuf:"bytes,3,rep,name=batches,proto3" json:"batches,omitempty"`
 	// Set instead of `batches`. A server without this feature therefore rejects the frame (WRONG_BATCH_COUNT).
 	Idempotent *IdempotentBatch `protobuf:"bytes,4,opt,name=idempotent,proto3" json:"idempotent,omitempty"`
-	// Set instead of `batches`, like `idempotent`, and only after EnableShipments has succeeded.
+	// Set instead of `batches`, like `idempotent`.
 	Shipment      *Shipment `protobuf:"bytes,5,opt,name=shipment,proto3" json:"shipment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -838,80 +838,6 @@ func (x *Shipment) GetEpoch() int64 {
 	return 0
 }
 
-// Fails with UPGRADE_UNFINISHED while a node does not support shipments. After a success, no node can be downgraded.
-type EnableShipmentsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *EnableShipmentsRequest) Reset() {
-	*x = EnableShipmentsRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *EnableShipmentsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*EnableShipmentsRequest) ProtoMessage() {}
-
-func (x *EnableShipmentsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use EnableShipmentsRequest.ProtoReflect.Descriptor instead.
-func (*EnableShipmentsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{8}
-}
-
-// Every node accepts shipments.
-type EnableShipmentsReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *EnableShipmentsReply) Reset() {
-	*x = EnableShipmentsReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *EnableShipmentsReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*EnableShipmentsReply) ProtoMessage() {}
-
-func (x *EnableShipmentsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use EnableShipmentsReply.ProtoReflect.Descriptor instead.
-func (*EnableShipmentsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{9}
-}
-
 // Raises a source's fencing token on all shards of a topic, which then reject earlier shipments. It is idempotent.
 type FenceSourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -927,7 +853,7 @@ type FenceSourceRequest struct {
 
 func (x *FenceSourceRequest) Reset() {
 	*x = FenceSourceRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[10]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -939,7 +865,7 @@ func (x *FenceSourceRequest) String() string {
 func (*FenceSourceRequest) ProtoMessage() {}
 
 func (x *FenceSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[10]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -952,7 +878,7 @@ func (x *FenceSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceSourceRequest.ProtoReflect.Descriptor instead.
 func (*FenceSourceRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{10}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FenceSourceRequest) GetTopic() string {
@@ -990,7 +916,7 @@ type FenceSourceReply struct {
 
 func (x *FenceSourceReply) Reset() {
 	*x = FenceSourceReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[11]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1002,7 +928,7 @@ func (x *FenceSourceReply) String() string {
 func (*FenceSourceReply) ProtoMessage() {}
 
 func (x *FenceSourceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[11]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1015,7 +941,7 @@ func (x *FenceSourceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceSourceReply.ProtoReflect.Descriptor instead.
 func (*FenceSourceReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{11}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FenceSourceReply) GetToken() uint64 {
@@ -1048,7 +974,7 @@ type FindDataEndRequest struct {
 
 func (x *FindDataEndRequest) Reset() {
 	*x = FindDataEndRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[12]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1060,7 +986,7 @@ func (x *FindDataEndRequest) String() string {
 func (*FindDataEndRequest) ProtoMessage() {}
 
 func (x *FindDataEndRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[12]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1073,7 +999,7 @@ func (x *FindDataEndRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindDataEndRequest.ProtoReflect.Descriptor instead.
 func (*FindDataEndRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{12}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FindDataEndRequest) GetTopic() string {
@@ -1115,7 +1041,7 @@ type FindDataEndReply struct {
 
 func (x *FindDataEndReply) Reset() {
 	*x = FindDataEndReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[13]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1127,7 +1053,7 @@ func (x *FindDataEndReply) String() string {
 func (*FindDataEndReply) ProtoMessage() {}
 
 func (x *FindDataEndReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[13]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1140,7 +1066,7 @@ func (x *FindDataEndReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindDataEndReply.ProtoReflect.Descriptor instead.
 func (*FindDataEndReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{13}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FindDataEndReply) GetCluster() string {
@@ -1180,7 +1106,7 @@ type IdempotentBatch struct {
 
 func (x *IdempotentBatch) Reset() {
 	*x = IdempotentBatch{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[14]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1192,7 +1118,7 @@ func (x *IdempotentBatch) String() string {
 func (*IdempotentBatch) ProtoMessage() {}
 
 func (x *IdempotentBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[14]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1205,7 +1131,7 @@ func (x *IdempotentBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotentBatch.ProtoReflect.Descriptor instead.
 func (*IdempotentBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{14}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *IdempotentBatch) GetRequestId() string {
@@ -1244,7 +1170,7 @@ type PublishReply struct {
 
 func (x *PublishReply) Reset() {
 	*x = PublishReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[15]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1256,7 +1182,7 @@ func (x *PublishReply) String() string {
 func (*PublishReply) ProtoMessage() {}
 
 func (x *PublishReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[15]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1269,7 +1195,7 @@ func (x *PublishReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishReply.ProtoReflect.Descriptor instead.
 func (*PublishReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{15}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PublishReply) GetIdentity() *FrameIdentity {
@@ -1310,7 +1236,7 @@ type StoredBatch struct {
 
 func (x *StoredBatch) Reset() {
 	*x = StoredBatch{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[16]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1248,7 @@ func (x *StoredBatch) String() string {
 func (*StoredBatch) ProtoMessage() {}
 
 func (x *StoredBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[16]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1261,7 @@ func (x *StoredBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBatch.ProtoReflect.Descriptor instead.
 func (*StoredBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{16}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StoredBatch) GetQueue() uint32 {
@@ -1394,7 +1320,7 @@ type PrepareRequest struct {
 
 func (x *PrepareRequest) Reset() {
 	*x = PrepareRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[17]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1406,7 +1332,7 @@ func (x *PrepareRequest) String() string {
 func (*PrepareRequest) ProtoMessage() {}
 
 func (x *PrepareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[17]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1419,7 +1345,7 @@ func (x *PrepareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareRequest.ProtoReflect.Descriptor instead.
 func (*PrepareRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{17}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PrepareRequest) GetIdentity() *FrameIdentity {
@@ -1512,7 +1438,7 @@ type Coordinator struct {
 
 func (x *Coordinator) Reset() {
 	*x = Coordinator{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[18]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1524,7 +1450,7 @@ func (x *Coordinator) String() string {
 func (*Coordinator) ProtoMessage() {}
 
 func (x *Coordinator) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[18]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +1463,7 @@ func (x *Coordinator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Coordinator.ProtoReflect.Descriptor instead.
 func (*Coordinator) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{18}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Coordinator) GetShard() uint32 {
@@ -1579,7 +1505,7 @@ type Participants struct {
 
 func (x *Participants) Reset() {
 	*x = Participants{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[19]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1591,7 +1517,7 @@ func (x *Participants) String() string {
 func (*Participants) ProtoMessage() {}
 
 func (x *Participants) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[19]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1604,7 +1530,7 @@ func (x *Participants) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participants.ProtoReflect.Descriptor instead.
 func (*Participants) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{19}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Participants) GetHalves() []*Participant {
@@ -1629,7 +1555,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[20]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1641,7 +1567,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[20]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1654,7 +1580,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{20}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Participant) GetShard() uint32 {
@@ -1695,7 +1621,7 @@ type PrepareReply struct {
 
 func (x *PrepareReply) Reset() {
 	*x = PrepareReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[21]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1707,7 +1633,7 @@ func (x *PrepareReply) String() string {
 func (*PrepareReply) ProtoMessage() {}
 
 func (x *PrepareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[21]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1720,7 +1646,7 @@ func (x *PrepareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareReply.ProtoReflect.Descriptor instead.
 func (*PrepareReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{21}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PrepareReply) GetIdentity() *FrameIdentity {
@@ -1772,7 +1698,7 @@ type HalfBatch struct {
 
 func (x *HalfBatch) Reset() {
 	*x = HalfBatch{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[22]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +1710,7 @@ func (x *HalfBatch) String() string {
 func (*HalfBatch) ProtoMessage() {}
 
 func (x *HalfBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[22]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +1723,7 @@ func (x *HalfBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HalfBatch.ProtoReflect.Descriptor instead.
 func (*HalfBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{22}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HalfBatch) GetShard() uint32 {
@@ -1865,7 +1791,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[23]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +1803,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[23]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +1816,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{23}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Decision) GetShard() uint32 {
@@ -1955,7 +1881,7 @@ type DecideRequest struct {
 
 func (x *DecideRequest) Reset() {
 	*x = DecideRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[24]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +1893,7 @@ func (x *DecideRequest) String() string {
 func (*DecideRequest) ProtoMessage() {}
 
 func (x *DecideRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[24]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +1906,7 @@ func (x *DecideRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideRequest.ProtoReflect.Descriptor instead.
 func (*DecideRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{24}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DecideRequest) GetProducerGroup() string {
@@ -2008,7 +1934,7 @@ type DecideReply struct {
 
 func (x *DecideReply) Reset() {
 	*x = DecideReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[25]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2020,7 +1946,7 @@ func (x *DecideReply) String() string {
 func (*DecideReply) ProtoMessage() {}
 
 func (x *DecideReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[25]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2033,7 +1959,7 @@ func (x *DecideReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideReply.ProtoReflect.Descriptor instead.
 func (*DecideReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{25}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DecideReply) GetResults() []*DecisionResult {
@@ -2060,7 +1986,7 @@ type DecisionResult struct {
 
 func (x *DecisionResult) Reset() {
 	*x = DecisionResult{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[26]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2072,7 +1998,7 @@ func (x *DecisionResult) String() string {
 func (*DecisionResult) ProtoMessage() {}
 
 func (x *DecisionResult) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[26]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2085,7 +2011,7 @@ func (x *DecisionResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionResult.ProtoReflect.Descriptor instead.
 func (*DecisionResult) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{26}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DecisionResult) GetAlreadyCommittedBits() []byte {
@@ -2130,7 +2056,7 @@ type Handle struct {
 
 func (x *Handle) Reset() {
 	*x = Handle{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[27]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2142,7 +2068,7 @@ func (x *Handle) String() string {
 func (*Handle) ProtoMessage() {}
 
 func (x *Handle) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[27]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2155,7 +2081,7 @@ func (x *Handle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Handle.ProtoReflect.Descriptor instead.
 func (*Handle) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{27}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Handle) GetShard() uint32 {
@@ -2213,7 +2139,7 @@ type CommitRequest struct {
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[28]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2225,7 +2151,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[28]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2238,7 +2164,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{28}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CommitRequest) GetProducerGroup() string {
@@ -2265,7 +2191,7 @@ type CommitReply struct {
 
 func (x *CommitReply) Reset() {
 	*x = CommitReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[29]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2277,7 +2203,7 @@ func (x *CommitReply) String() string {
 func (*CommitReply) ProtoMessage() {}
 
 func (x *CommitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[29]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2290,7 +2216,7 @@ func (x *CommitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitReply.ProtoReflect.Descriptor instead.
 func (*CommitReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{29}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{27}
 }
 
 // Rolls back transactions on one shard.
@@ -2306,7 +2232,7 @@ type RollBackRequest struct {
 
 func (x *RollBackRequest) Reset() {
 	*x = RollBackRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[30]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2244,7 @@ func (x *RollBackRequest) String() string {
 func (*RollBackRequest) ProtoMessage() {}
 
 func (x *RollBackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[30]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2257,7 @@ func (x *RollBackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollBackRequest.ProtoReflect.Descriptor instead.
 func (*RollBackRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{30}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RollBackRequest) GetProducerGroup() string {
@@ -2357,7 +2283,7 @@ type RollBackReply struct {
 
 func (x *RollBackReply) Reset() {
 	*x = RollBackReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[31]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2369,7 +2295,7 @@ func (x *RollBackReply) String() string {
 func (*RollBackReply) ProtoMessage() {}
 
 func (x *RollBackReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[31]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2382,7 +2308,7 @@ func (x *RollBackReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollBackReply.ProtoReflect.Descriptor instead.
 func (*RollBackReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{31}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{29}
 }
 
 // One request on a produce stream.
@@ -2409,7 +2335,7 @@ type ProduceRequest struct {
 
 func (x *ProduceRequest) Reset() {
 	*x = ProduceRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[32]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2421,7 +2347,7 @@ func (x *ProduceRequest) String() string {
 func (*ProduceRequest) ProtoMessage() {}
 
 func (x *ProduceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[32]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2434,7 +2360,7 @@ func (x *ProduceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProduceRequest.ProtoReflect.Descriptor instead.
 func (*ProduceRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{32}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ProduceRequest) GetCorrelation() uint64 {
@@ -2546,7 +2472,7 @@ type ProduceReply struct {
 
 func (x *ProduceReply) Reset() {
 	*x = ProduceReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[33]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2558,7 +2484,7 @@ func (x *ProduceReply) String() string {
 func (*ProduceReply) ProtoMessage() {}
 
 func (x *ProduceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[33]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2571,7 +2497,7 @@ func (x *ProduceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProduceReply.ProtoReflect.Descriptor instead.
 func (*ProduceReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{33}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ProduceReply) GetCorrelation() uint64 {
@@ -2705,7 +2631,7 @@ type LightOffer struct {
 
 func (x *LightOffer) Reset() {
 	*x = LightOffer{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[34]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2717,7 +2643,7 @@ func (x *LightOffer) String() string {
 func (*LightOffer) ProtoMessage() {}
 
 func (x *LightOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[34]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2730,7 +2656,7 @@ func (x *LightOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LightOffer.ProtoReflect.Descriptor instead.
 func (*LightOffer) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{34}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LightOffer) GetHost() string {
@@ -2799,7 +2725,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[35]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2811,7 +2737,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[35]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2824,7 +2750,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{35}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Refusal) GetCode() string {
@@ -2913,7 +2839,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[36]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +2851,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[36]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +2864,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{36}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SessionRequest) GetRequest() isSessionRequest_Request {
@@ -3007,7 +2933,7 @@ type SessionHello struct {
 
 func (x *SessionHello) Reset() {
 	*x = SessionHello{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[37]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3019,7 +2945,7 @@ func (x *SessionHello) String() string {
 func (*SessionHello) ProtoMessage() {}
 
 func (x *SessionHello) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[37]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3032,7 +2958,7 @@ func (x *SessionHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionHello.ProtoReflect.Descriptor instead.
 func (*SessionHello) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{37}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SessionHello) GetProducerGroup() string {
@@ -3093,7 +3019,7 @@ type CheckAnswer struct {
 
 func (x *CheckAnswer) Reset() {
 	*x = CheckAnswer{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[38]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3031,7 @@ func (x *CheckAnswer) String() string {
 func (*CheckAnswer) ProtoMessage() {}
 
 func (x *CheckAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[38]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3044,7 @@ func (x *CheckAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAnswer.ProtoReflect.Descriptor instead.
 func (*CheckAnswer) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{38}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CheckAnswer) GetCheck() uint64 {
@@ -3160,7 +3086,7 @@ type SessionReply struct {
 
 func (x *SessionReply) Reset() {
 	*x = SessionReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[39]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3172,7 +3098,7 @@ func (x *SessionReply) String() string {
 func (*SessionReply) ProtoMessage() {}
 
 func (x *SessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[39]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3185,7 +3111,7 @@ func (x *SessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReply.ProtoReflect.Descriptor instead.
 func (*SessionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{39}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SessionReply) GetReply() isSessionReply_Reply {
@@ -3251,7 +3177,7 @@ type SessionWelcome struct {
 
 func (x *SessionWelcome) Reset() {
 	*x = SessionWelcome{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[40]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3189,7 @@ func (x *SessionWelcome) String() string {
 func (*SessionWelcome) ProtoMessage() {}
 
 func (x *SessionWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[40]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3202,7 @@ func (x *SessionWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionWelcome.ProtoReflect.Descriptor instead.
 func (*SessionWelcome) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{40}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SessionWelcome) GetNode() string {
@@ -3320,7 +3246,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[41]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3258,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[41]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3271,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{41}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Check) GetCheck() uint64 {
@@ -3434,7 +3360,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[42]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3446,7 +3372,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[42]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3459,7 +3385,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{42}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SubscribeRequest) GetCorrelation() uint64 {
@@ -3626,7 +3552,7 @@ type SubscribeStart struct {
 
 func (x *SubscribeStart) Reset() {
 	*x = SubscribeStart{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[43]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3638,7 +3564,7 @@ func (x *SubscribeStart) String() string {
 func (*SubscribeStart) ProtoMessage() {}
 
 func (x *SubscribeStart) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[43]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3651,7 +3577,7 @@ func (x *SubscribeStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeStart.ProtoReflect.Descriptor instead.
 func (*SubscribeStart) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{43}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SubscribeStart) GetConsumerGroup() string {
@@ -3777,7 +3703,7 @@ type Handler struct {
 
 func (x *Handler) Reset() {
 	*x = Handler{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3789,7 +3715,7 @@ func (x *Handler) String() string {
 func (*Handler) ProtoMessage() {}
 
 func (x *Handler) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3802,7 +3728,7 @@ func (x *Handler) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Handler.ProtoReflect.Descriptor instead.
 func (*Handler) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{44}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Handler) GetName() string {
@@ -3842,7 +3768,7 @@ type HandlerConflict struct {
 
 func (x *HandlerConflict) Reset() {
 	*x = HandlerConflict{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3854,7 +3780,7 @@ func (x *HandlerConflict) String() string {
 func (*HandlerConflict) ProtoMessage() {}
 
 func (x *HandlerConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3867,7 +3793,7 @@ func (x *HandlerConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandlerConflict.ProtoReflect.Descriptor instead.
 func (*HandlerConflict) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{45}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *HandlerConflict) GetConsumerGroup() string {
@@ -3929,7 +3855,7 @@ type Credit struct {
 
 func (x *Credit) Reset() {
 	*x = Credit{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +3867,7 @@ func (x *Credit) String() string {
 func (*Credit) ProtoMessage() {}
 
 func (x *Credit) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +3880,7 @@ func (x *Credit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credit.ProtoReflect.Descriptor instead.
 func (*Credit) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{46}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Credit) GetRecords() uint32 {
@@ -4010,7 +3936,7 @@ type SubscribeReply struct {
 
 func (x *SubscribeReply) Reset() {
 	*x = SubscribeReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4022,7 +3948,7 @@ func (x *SubscribeReply) String() string {
 func (*SubscribeReply) ProtoMessage() {}
 
 func (x *SubscribeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4035,7 +3961,7 @@ func (x *SubscribeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeReply.ProtoReflect.Descriptor instead.
 func (*SubscribeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{47}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SubscribeReply) GetCorrelation() uint64 {
@@ -4196,7 +4122,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4208,7 +4134,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4221,7 +4147,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{48}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Delivery) GetTopic() string {
@@ -4422,7 +4348,7 @@ type FetchRequest struct {
 
 func (x *FetchRequest) Reset() {
 	*x = FetchRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4434,7 +4360,7 @@ func (x *FetchRequest) String() string {
 func (*FetchRequest) ProtoMessage() {}
 
 func (x *FetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4447,7 +4373,7 @@ func (x *FetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchRequest.ProtoReflect.Descriptor instead.
 func (*FetchRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{49}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FetchRequest) GetConsumerGroup() string {
@@ -4552,7 +4478,7 @@ type FetchReply struct {
 
 func (x *FetchReply) Reset() {
 	*x = FetchReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4564,7 +4490,7 @@ func (x *FetchReply) String() string {
 func (*FetchReply) ProtoMessage() {}
 
 func (x *FetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4577,7 +4503,7 @@ func (x *FetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchReply.ProtoReflect.Descriptor instead.
 func (*FetchReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{50}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FetchReply) GetDeliveries() []*Delivery {
@@ -4604,7 +4530,7 @@ type ClaimFilterRequest struct {
 
 func (x *ClaimFilterRequest) Reset() {
 	*x = ClaimFilterRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4616,7 +4542,7 @@ func (x *ClaimFilterRequest) String() string {
 func (*ClaimFilterRequest) ProtoMessage() {}
 
 func (x *ClaimFilterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4629,7 +4555,7 @@ func (x *ClaimFilterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimFilterRequest.ProtoReflect.Descriptor instead.
 func (*ClaimFilterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{51}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ClaimFilterRequest) GetConsumerGroup() string {
@@ -4669,7 +4595,7 @@ type ClaimFilterReply struct {
 
 func (x *ClaimFilterReply) Reset() {
 	*x = ClaimFilterReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4681,7 +4607,7 @@ func (x *ClaimFilterReply) String() string {
 func (*ClaimFilterReply) ProtoMessage() {}
 
 func (x *ClaimFilterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4694,7 +4620,7 @@ func (x *ClaimFilterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimFilterReply.ProtoReflect.Descriptor instead.
 func (*ClaimFilterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{52}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{50}
 }
 
 // A broadcast read: long-polls all queues of a topic without a group or leases. The broker stores nothing about it.
@@ -4725,7 +4651,7 @@ type ReadRequest struct {
 
 func (x *ReadRequest) Reset() {
 	*x = ReadRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[53]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4737,7 +4663,7 @@ func (x *ReadRequest) String() string {
 func (*ReadRequest) ProtoMessage() {}
 
 func (x *ReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[53]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4750,7 +4676,7 @@ func (x *ReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRequest.ProtoReflect.Descriptor instead.
 func (*ReadRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{53}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReadRequest) GetTopic() string {
@@ -4833,7 +4759,7 @@ type ReadReply struct {
 
 func (x *ReadReply) Reset() {
 	*x = ReadReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[54]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4845,7 +4771,7 @@ func (x *ReadReply) String() string {
 func (*ReadReply) ProtoMessage() {}
 
 func (x *ReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[54]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4858,7 +4784,7 @@ func (x *ReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadReply.ProtoReflect.Descriptor instead.
 func (*ReadReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{54}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReadReply) GetDeliveries() []*Delivery {
@@ -4908,7 +4834,7 @@ type LeasedRange struct {
 
 func (x *LeasedRange) Reset() {
 	*x = LeasedRange{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[55]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4920,7 +4846,7 @@ func (x *LeasedRange) String() string {
 func (*LeasedRange) ProtoMessage() {}
 
 func (x *LeasedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[55]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4933,7 +4859,7 @@ func (x *LeasedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeasedRange.ProtoReflect.Descriptor instead.
 func (*LeasedRange) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{55}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *LeasedRange) GetTopic() string {
@@ -4987,7 +4913,7 @@ type AcknowledgeRequest struct {
 
 func (x *AcknowledgeRequest) Reset() {
 	*x = AcknowledgeRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[56]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4999,7 +4925,7 @@ func (x *AcknowledgeRequest) String() string {
 func (*AcknowledgeRequest) ProtoMessage() {}
 
 func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[56]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5012,7 +4938,7 @@ func (x *AcknowledgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcknowledgeRequest.ProtoReflect.Descriptor instead.
 func (*AcknowledgeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{56}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *AcknowledgeRequest) GetConsumerGroup() string {
@@ -5055,7 +4981,7 @@ type NegativeAcknowledgeRequest struct {
 
 func (x *NegativeAcknowledgeRequest) Reset() {
 	*x = NegativeAcknowledgeRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5067,7 +4993,7 @@ func (x *NegativeAcknowledgeRequest) String() string {
 func (*NegativeAcknowledgeRequest) ProtoMessage() {}
 
 func (x *NegativeAcknowledgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5080,7 +5006,7 @@ func (x *NegativeAcknowledgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NegativeAcknowledgeRequest.ProtoReflect.Descriptor instead.
 func (*NegativeAcknowledgeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{57}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NegativeAcknowledgeRequest) GetConsumerGroup() string {
@@ -5136,7 +5062,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5148,7 +5074,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5161,7 +5087,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{58}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ExtendRequest) GetConsumerGroup() string {
@@ -5207,7 +5133,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5219,7 +5145,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5232,7 +5158,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{59}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReleaseRequest) GetConsumerGroup() string {
@@ -5264,7 +5190,7 @@ type PostponeRequest struct {
 
 func (x *PostponeRequest) Reset() {
 	*x = PostponeRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5276,7 +5202,7 @@ func (x *PostponeRequest) String() string {
 func (*PostponeRequest) ProtoMessage() {}
 
 func (x *PostponeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5289,7 +5215,7 @@ func (x *PostponeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeRequest.ProtoReflect.Descriptor instead.
 func (*PostponeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{60}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PostponeRequest) GetConsumerGroup() string {
@@ -5334,7 +5260,7 @@ type JoinGroupRequest struct {
 
 func (x *JoinGroupRequest) Reset() {
 	*x = JoinGroupRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5346,7 +5272,7 @@ func (x *JoinGroupRequest) String() string {
 func (*JoinGroupRequest) ProtoMessage() {}
 
 func (x *JoinGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5359,7 +5285,7 @@ func (x *JoinGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinGroupRequest.ProtoReflect.Descriptor instead.
 func (*JoinGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{61}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *JoinGroupRequest) GetConsumerGroup() string {
@@ -5406,7 +5332,7 @@ type JoinGroupReply struct {
 
 func (x *JoinGroupReply) Reset() {
 	*x = JoinGroupReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5418,7 +5344,7 @@ func (x *JoinGroupReply) String() string {
 func (*JoinGroupReply) ProtoMessage() {}
 
 func (x *JoinGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5431,7 +5357,7 @@ func (x *JoinGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinGroupReply.ProtoReflect.Descriptor instead.
 func (*JoinGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{62}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{60}
 }
 
 // The result for each range.
@@ -5445,7 +5371,7 @@ type LeaseReply struct {
 
 func (x *LeaseReply) Reset() {
 	*x = LeaseReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5457,7 +5383,7 @@ func (x *LeaseReply) String() string {
 func (*LeaseReply) ProtoMessage() {}
 
 func (x *LeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5470,7 +5396,7 @@ func (x *LeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseReply.ProtoReflect.Descriptor instead.
 func (*LeaseReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{63}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LeaseReply) GetResults() []LeaseResult {
@@ -5491,7 +5417,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5503,7 +5429,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5516,7 +5442,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{64}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RouteRequest) GetTopics() []string {
@@ -5535,7 +5461,7 @@ type WatchRoutesRequest struct {
 
 func (x *WatchRoutesRequest) Reset() {
 	*x = WatchRoutesRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5547,7 +5473,7 @@ func (x *WatchRoutesRequest) String() string {
 func (*WatchRoutesRequest) ProtoMessage() {}
 
 func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5560,7 +5486,7 @@ func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesRequest.ProtoReflect.Descriptor instead.
 func (*WatchRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{65}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{63}
 }
 
 // Routing metadata from the responding node's local state. It may be stale, so a new topic may be missing.
@@ -5587,6 +5513,9 @@ type RouteReply struct {
 	// The time over which clients should spread work that can wait, such as reopening a stream to a node that leads
 	// nothing. It grows with the number of clients. [ms, 0 to 15,000]
 	SpreadMs uint32 `protobuf:"varint,9,opt,name=spread_ms,json=spreadMs,proto3" json:"spread_ms,omitempty"`
+	// The responding server's release, such as `0.12.0`; empty up to 0.11.0. A client checks it here, once, instead of
+	// probing for each feature. [text, 0 to 64 bytes]
+	Release string `protobuf:"bytes,10,opt,name=release,proto3" json:"release,omitempty"`
 	// When the cluster was last restored or recovered; 0 if it never was. [Unix ms, 0 to 2^63 - 1]
 	Epoch         int64 `protobuf:"varint,100,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5595,7 +5524,7 @@ type RouteReply struct {
 
 func (x *RouteReply) Reset() {
 	*x = RouteReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5607,7 +5536,7 @@ func (x *RouteReply) String() string {
 func (*RouteReply) ProtoMessage() {}
 
 func (x *RouteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5620,7 +5549,7 @@ func (x *RouteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteReply.ProtoReflect.Descriptor instead.
 func (*RouteReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{66}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RouteReply) GetCluster() string {
@@ -5686,6 +5615,13 @@ func (x *RouteReply) GetSpreadMs() uint32 {
 	return 0
 }
 
+func (x *RouteReply) GetRelease() string {
+	if x != nil {
+		return x.Release
+	}
+	return ""
+}
+
 func (x *RouteReply) GetEpoch() int64 {
 	if x != nil {
 		return x.Epoch
@@ -5708,7 +5644,7 @@ type RouteNode struct {
 
 func (x *RouteNode) Reset() {
 	*x = RouteNode{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[67]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5720,7 +5656,7 @@ func (x *RouteNode) String() string {
 func (*RouteNode) ProtoMessage() {}
 
 func (x *RouteNode) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[67]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5733,7 +5669,7 @@ func (x *RouteNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteNode.ProtoReflect.Descriptor instead.
 func (*RouteNode) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{67}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RouteNode) GetNode() string {
@@ -5772,7 +5708,7 @@ type RouteShard struct {
 
 func (x *RouteShard) Reset() {
 	*x = RouteShard{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[68]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5784,7 +5720,7 @@ func (x *RouteShard) String() string {
 func (*RouteShard) ProtoMessage() {}
 
 func (x *RouteShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[68]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5797,7 +5733,7 @@ func (x *RouteShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShard.ProtoReflect.Descriptor instead.
 func (*RouteShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{68}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RouteShard) GetShard() uint32 {
@@ -5842,7 +5778,7 @@ type RouteTopic struct {
 
 func (x *RouteTopic) Reset() {
 	*x = RouteTopic{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[69]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5854,7 +5790,7 @@ func (x *RouteTopic) String() string {
 func (*RouteTopic) ProtoMessage() {}
 
 func (x *RouteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[69]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5867,7 +5803,7 @@ func (x *RouteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTopic.ProtoReflect.Descriptor instead.
 func (*RouteTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{69}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RouteTopic) GetTopic() string {
@@ -5961,9 +5897,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x04rows\x18\x03 \x01(\fR\x04rows\x12+\n" +
 	"\abatches\x18\x04 \x03(\v2\x11.tallymq.v1.BatchR\abatches\x12\x19\n" +
 	"\x05epoch\x18\x05 \x01(\x03H\x00R\x05epoch\x88\x01\x01B\b\n" +
-	"\x06_epoch\"\x18\n" +
-	"\x16EnableShipmentsRequest\"\x16\n" +
-	"\x14EnableShipmentsReply\"X\n" +
+	"\x06_epoch\"X\n" +
 	"\x12FenceSourceRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\fR\x06source\x12\x14\n" +
@@ -6300,7 +6234,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\aresults\x18\x01 \x03(\x0e2\x17.tallymq.v1.LeaseResultR\aresults\"&\n" +
 	"\fRouteRequest\x12\x16\n" +
 	"\x06topics\x18\x01 \x03(\tR\x06topics\"\x14\n" +
-	"\x12WatchRoutesRequest\"\xd2\x02\n" +
+	"\x12WatchRoutesRequest\"\xec\x02\n" +
 	"\n" +
 	"RouteReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12+\n" +
@@ -6311,7 +6245,9 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\bforwards\x18\x06 \x01(\bR\bforwards\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\x12!\n" +
 	"\fheartbeat_ms\x18\b \x01(\rR\vheartbeatMs\x12\x1b\n" +
-	"\tspread_ms\x18\t \x01(\rR\bspreadMs\x12\x14\n" +
+	"\tspread_ms\x18\t \x01(\rR\bspreadMs\x12\x18\n" +
+	"\arelease\x18\n" +
+	" \x01(\tR\arelease\x12\x14\n" +
 	"\x05epoch\x18d \x01(\x03R\x05epoch\"j\n" +
 	"\tRouteNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12%\n" +
@@ -6341,14 +6277,14 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\vLeaseResult\x12\x1c\n" +
 	"\x18LEASE_RESULT_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fLEASE_RESULT_OK\x10\x01\x12\x15\n" +
-	"\x11LEASE_RESULT_LOST\x10\x022\xbd\v\n" +
+	"\x11LEASE_RESULT_LOST\x10\x022\xe4\n" +
+	"\n" +
 	"\tMessaging\x12?\n" +
 	"\aPublish\x12\x1a.tallymq.v1.PublishRequest\x1a\x18.tallymq.v1.PublishReply\x12?\n" +
 	"\aPrepare\x12\x1a.tallymq.v1.PrepareRequest\x1a\x18.tallymq.v1.PrepareReply\x12<\n" +
 	"\x06Commit\x12\x19.tallymq.v1.CommitRequest\x1a\x17.tallymq.v1.CommitReply\x12B\n" +
 	"\bRollBack\x12\x1b.tallymq.v1.RollBackRequest\x1a\x19.tallymq.v1.RollBackReply\x12C\n" +
-	"\aProduce\x12\x1a.tallymq.v1.ProduceRequest\x1a\x18.tallymq.v1.ProduceReply(\x010\x01\x12W\n" +
-	"\x0fEnableShipments\x12\".tallymq.v1.EnableShipmentsRequest\x1a .tallymq.v1.EnableShipmentsReply\x12K\n" +
+	"\aProduce\x12\x1a.tallymq.v1.ProduceRequest\x1a\x18.tallymq.v1.ProduceReply(\x010\x01\x12K\n" +
 	"\vFenceSource\x12\x1e.tallymq.v1.FenceSourceRequest\x1a\x1c.tallymq.v1.FenceSourceReply\x12K\n" +
 	"\vFindDataEnd\x12\x1e.tallymq.v1.FindDataEndRequest\x1a\x1c.tallymq.v1.FindDataEndReply\x12C\n" +
 	"\aSession\x12\x1a.tallymq.v1.SessionRequest\x1a\x18.tallymq.v1.SessionReply(\x010\x01\x12I\n" +
@@ -6381,7 +6317,7 @@ func file_tallymq_proto_messaging_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_messaging_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(Compression)(0),                   // 0: tallymq.v1.Compression
 	(StartAt)(0),                       // 1: tallymq.v1.StartAt
@@ -6394,68 +6330,66 @@ var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(*FrameIdentity)(nil),              // 8: tallymq.v1.FrameIdentity
 	(*PublishRequest)(nil),             // 9: tallymq.v1.PublishRequest
 	(*Shipment)(nil),                   // 10: tallymq.v1.Shipment
-	(*EnableShipmentsRequest)(nil),     // 11: tallymq.v1.EnableShipmentsRequest
-	(*EnableShipmentsReply)(nil),       // 12: tallymq.v1.EnableShipmentsReply
-	(*FenceSourceRequest)(nil),         // 13: tallymq.v1.FenceSourceRequest
-	(*FenceSourceReply)(nil),           // 14: tallymq.v1.FenceSourceReply
-	(*FindDataEndRequest)(nil),         // 15: tallymq.v1.FindDataEndRequest
-	(*FindDataEndReply)(nil),           // 16: tallymq.v1.FindDataEndReply
-	(*IdempotentBatch)(nil),            // 17: tallymq.v1.IdempotentBatch
-	(*PublishReply)(nil),               // 18: tallymq.v1.PublishReply
-	(*StoredBatch)(nil),                // 19: tallymq.v1.StoredBatch
-	(*PrepareRequest)(nil),             // 20: tallymq.v1.PrepareRequest
-	(*Coordinator)(nil),                // 21: tallymq.v1.Coordinator
-	(*Participants)(nil),               // 22: tallymq.v1.Participants
-	(*Participant)(nil),                // 23: tallymq.v1.Participant
-	(*PrepareReply)(nil),               // 24: tallymq.v1.PrepareReply
-	(*HalfBatch)(nil),                  // 25: tallymq.v1.HalfBatch
-	(*Decision)(nil),                   // 26: tallymq.v1.Decision
-	(*DecideRequest)(nil),              // 27: tallymq.v1.DecideRequest
-	(*DecideReply)(nil),                // 28: tallymq.v1.DecideReply
-	(*DecisionResult)(nil),             // 29: tallymq.v1.DecisionResult
-	(*Handle)(nil),                     // 30: tallymq.v1.Handle
-	(*CommitRequest)(nil),              // 31: tallymq.v1.CommitRequest
-	(*CommitReply)(nil),                // 32: tallymq.v1.CommitReply
-	(*RollBackRequest)(nil),            // 33: tallymq.v1.RollBackRequest
-	(*RollBackReply)(nil),              // 34: tallymq.v1.RollBackReply
-	(*ProduceRequest)(nil),             // 35: tallymq.v1.ProduceRequest
-	(*ProduceReply)(nil),               // 36: tallymq.v1.ProduceReply
-	(*LightOffer)(nil),                 // 37: tallymq.v1.LightOffer
-	(*Refusal)(nil),                    // 38: tallymq.v1.Refusal
-	(*SessionRequest)(nil),             // 39: tallymq.v1.SessionRequest
-	(*SessionHello)(nil),               // 40: tallymq.v1.SessionHello
-	(*CheckAnswer)(nil),                // 41: tallymq.v1.CheckAnswer
-	(*SessionReply)(nil),               // 42: tallymq.v1.SessionReply
-	(*SessionWelcome)(nil),             // 43: tallymq.v1.SessionWelcome
-	(*Check)(nil),                      // 44: tallymq.v1.Check
-	(*SubscribeRequest)(nil),           // 45: tallymq.v1.SubscribeRequest
-	(*SubscribeStart)(nil),             // 46: tallymq.v1.SubscribeStart
-	(*Handler)(nil),                    // 47: tallymq.v1.Handler
-	(*HandlerConflict)(nil),            // 48: tallymq.v1.HandlerConflict
-	(*Credit)(nil),                     // 49: tallymq.v1.Credit
-	(*SubscribeReply)(nil),             // 50: tallymq.v1.SubscribeReply
-	(*Delivery)(nil),                   // 51: tallymq.v1.Delivery
-	(*FetchRequest)(nil),               // 52: tallymq.v1.FetchRequest
-	(*FetchReply)(nil),                 // 53: tallymq.v1.FetchReply
-	(*ClaimFilterRequest)(nil),         // 54: tallymq.v1.ClaimFilterRequest
-	(*ClaimFilterReply)(nil),           // 55: tallymq.v1.ClaimFilterReply
-	(*ReadRequest)(nil),                // 56: tallymq.v1.ReadRequest
-	(*ReadReply)(nil),                  // 57: tallymq.v1.ReadReply
-	(*LeasedRange)(nil),                // 58: tallymq.v1.LeasedRange
-	(*AcknowledgeRequest)(nil),         // 59: tallymq.v1.AcknowledgeRequest
-	(*NegativeAcknowledgeRequest)(nil), // 60: tallymq.v1.NegativeAcknowledgeRequest
-	(*ExtendRequest)(nil),              // 61: tallymq.v1.ExtendRequest
-	(*ReleaseRequest)(nil),             // 62: tallymq.v1.ReleaseRequest
-	(*PostponeRequest)(nil),            // 63: tallymq.v1.PostponeRequest
-	(*JoinGroupRequest)(nil),           // 64: tallymq.v1.JoinGroupRequest
-	(*JoinGroupReply)(nil),             // 65: tallymq.v1.JoinGroupReply
-	(*LeaseReply)(nil),                 // 66: tallymq.v1.LeaseReply
-	(*RouteRequest)(nil),               // 67: tallymq.v1.RouteRequest
-	(*WatchRoutesRequest)(nil),         // 68: tallymq.v1.WatchRoutesRequest
-	(*RouteReply)(nil),                 // 69: tallymq.v1.RouteReply
-	(*RouteNode)(nil),                  // 70: tallymq.v1.RouteNode
-	(*RouteShard)(nil),                 // 71: tallymq.v1.RouteShard
-	(*RouteTopic)(nil),                 // 72: tallymq.v1.RouteTopic
+	(*FenceSourceRequest)(nil),         // 11: tallymq.v1.FenceSourceRequest
+	(*FenceSourceReply)(nil),           // 12: tallymq.v1.FenceSourceReply
+	(*FindDataEndRequest)(nil),         // 13: tallymq.v1.FindDataEndRequest
+	(*FindDataEndReply)(nil),           // 14: tallymq.v1.FindDataEndReply
+	(*IdempotentBatch)(nil),            // 15: tallymq.v1.IdempotentBatch
+	(*PublishReply)(nil),               // 16: tallymq.v1.PublishReply
+	(*StoredBatch)(nil),                // 17: tallymq.v1.StoredBatch
+	(*PrepareRequest)(nil),             // 18: tallymq.v1.PrepareRequest
+	(*Coordinator)(nil),                // 19: tallymq.v1.Coordinator
+	(*Participants)(nil),               // 20: tallymq.v1.Participants
+	(*Participant)(nil),                // 21: tallymq.v1.Participant
+	(*PrepareReply)(nil),               // 22: tallymq.v1.PrepareReply
+	(*HalfBatch)(nil),                  // 23: tallymq.v1.HalfBatch
+	(*Decision)(nil),                   // 24: tallymq.v1.Decision
+	(*DecideRequest)(nil),              // 25: tallymq.v1.DecideRequest
+	(*DecideReply)(nil),                // 26: tallymq.v1.DecideReply
+	(*DecisionResult)(nil),             // 27: tallymq.v1.DecisionResult
+	(*Handle)(nil),                     // 28: tallymq.v1.Handle
+	(*CommitRequest)(nil),              // 29: tallymq.v1.CommitRequest
+	(*CommitReply)(nil),                // 30: tallymq.v1.CommitReply
+	(*RollBackRequest)(nil),            // 31: tallymq.v1.RollBackRequest
+	(*RollBackReply)(nil),              // 32: tallymq.v1.RollBackReply
+	(*ProduceRequest)(nil),             // 33: tallymq.v1.ProduceRequest
+	(*ProduceReply)(nil),               // 34: tallymq.v1.ProduceReply
+	(*LightOffer)(nil),                 // 35: tallymq.v1.LightOffer
+	(*Refusal)(nil),                    // 36: tallymq.v1.Refusal
+	(*SessionRequest)(nil),             // 37: tallymq.v1.SessionRequest
+	(*SessionHello)(nil),               // 38: tallymq.v1.SessionHello
+	(*CheckAnswer)(nil),                // 39: tallymq.v1.CheckAnswer
+	(*SessionReply)(nil),               // 40: tallymq.v1.SessionReply
+	(*SessionWelcome)(nil),             // 41: tallymq.v1.SessionWelcome
+	(*Check)(nil),                      // 42: tallymq.v1.Check
+	(*SubscribeRequest)(nil),           // 43: tallymq.v1.SubscribeRequest
+	(*SubscribeStart)(nil),             // 44: tallymq.v1.SubscribeStart
+	(*Handler)(nil),                    // 45: tallymq.v1.Handler
+	(*HandlerConflict)(nil),            // 46: tallymq.v1.HandlerConflict
+	(*Credit)(nil),                     // 47: tallymq.v1.Credit
+	(*SubscribeReply)(nil),             // 48: tallymq.v1.SubscribeReply
+	(*Delivery)(nil),                   // 49: tallymq.v1.Delivery
+	(*FetchRequest)(nil),               // 50: tallymq.v1.FetchRequest
+	(*FetchReply)(nil),                 // 51: tallymq.v1.FetchReply
+	(*ClaimFilterRequest)(nil),         // 52: tallymq.v1.ClaimFilterRequest
+	(*ClaimFilterReply)(nil),           // 53: tallymq.v1.ClaimFilterReply
+	(*ReadRequest)(nil),                // 54: tallymq.v1.ReadRequest
+	(*ReadReply)(nil),                  // 55: tallymq.v1.ReadReply
+	(*LeasedRange)(nil),                // 56: tallymq.v1.LeasedRange
+	(*AcknowledgeRequest)(nil),         // 57: tallymq.v1.AcknowledgeRequest
+	(*NegativeAcknowledgeRequest)(nil), // 58: tallymq.v1.NegativeAcknowledgeRequest
+	(*ExtendRequest)(nil),              // 59: tallymq.v1.ExtendRequest
+	(*ReleaseRequest)(nil),             // 60: tallymq.v1.ReleaseRequest
+	(*PostponeRequest)(nil),            // 61: tallymq.v1.PostponeRequest
+	(*JoinGroupRequest)(nil),           // 62: tallymq.v1.JoinGroupRequest
+	(*JoinGroupReply)(nil),             // 63: tallymq.v1.JoinGroupReply
+	(*LeaseReply)(nil),                 // 64: tallymq.v1.LeaseReply
+	(*RouteRequest)(nil),               // 65: tallymq.v1.RouteRequest
+	(*WatchRoutesRequest)(nil),         // 66: tallymq.v1.WatchRoutesRequest
+	(*RouteReply)(nil),                 // 67: tallymq.v1.RouteReply
+	(*RouteNode)(nil),                  // 68: tallymq.v1.RouteNode
+	(*RouteShard)(nil),                 // 69: tallymq.v1.RouteShard
+	(*RouteTopic)(nil),                 // 70: tallymq.v1.RouteTopic
 }
 var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	4,  // 0: tallymq.v1.Record.headers:type_name -> tallymq.v1.Header
@@ -6465,113 +6399,111 @@ var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	5,  // 4: tallymq.v1.Batch.records:type_name -> tallymq.v1.RecordBatch
 	8,  // 5: tallymq.v1.PublishRequest.identity:type_name -> tallymq.v1.FrameIdentity
 	7,  // 6: tallymq.v1.PublishRequest.batches:type_name -> tallymq.v1.Batch
-	17, // 7: tallymq.v1.PublishRequest.idempotent:type_name -> tallymq.v1.IdempotentBatch
+	15, // 7: tallymq.v1.PublishRequest.idempotent:type_name -> tallymq.v1.IdempotentBatch
 	10, // 8: tallymq.v1.PublishRequest.shipment:type_name -> tallymq.v1.Shipment
 	7,  // 9: tallymq.v1.Shipment.batches:type_name -> tallymq.v1.Batch
 	7,  // 10: tallymq.v1.IdempotentBatch.batch:type_name -> tallymq.v1.Batch
 	8,  // 11: tallymq.v1.PublishReply.identity:type_name -> tallymq.v1.FrameIdentity
-	19, // 12: tallymq.v1.PublishReply.batches:type_name -> tallymq.v1.StoredBatch
+	17, // 12: tallymq.v1.PublishReply.batches:type_name -> tallymq.v1.StoredBatch
 	8,  // 13: tallymq.v1.PrepareRequest.identity:type_name -> tallymq.v1.FrameIdentity
 	7,  // 14: tallymq.v1.PrepareRequest.batches:type_name -> tallymq.v1.Batch
-	21, // 15: tallymq.v1.PrepareRequest.coordinator:type_name -> tallymq.v1.Coordinator
-	22, // 16: tallymq.v1.PrepareRequest.participants:type_name -> tallymq.v1.Participants
-	23, // 17: tallymq.v1.Participants.halves:type_name -> tallymq.v1.Participant
+	19, // 15: tallymq.v1.PrepareRequest.coordinator:type_name -> tallymq.v1.Coordinator
+	20, // 16: tallymq.v1.PrepareRequest.participants:type_name -> tallymq.v1.Participants
+	21, // 17: tallymq.v1.Participants.halves:type_name -> tallymq.v1.Participant
 	8,  // 18: tallymq.v1.PrepareReply.identity:type_name -> tallymq.v1.FrameIdentity
-	25, // 19: tallymq.v1.PrepareReply.batches:type_name -> tallymq.v1.HalfBatch
-	26, // 20: tallymq.v1.DecideRequest.decisions:type_name -> tallymq.v1.Decision
-	29, // 21: tallymq.v1.DecideReply.results:type_name -> tallymq.v1.DecisionResult
-	38, // 22: tallymq.v1.DecisionResult.refusal:type_name -> tallymq.v1.Refusal
-	30, // 23: tallymq.v1.CommitRequest.handles:type_name -> tallymq.v1.Handle
-	30, // 24: tallymq.v1.RollBackRequest.handles:type_name -> tallymq.v1.Handle
+	23, // 19: tallymq.v1.PrepareReply.batches:type_name -> tallymq.v1.HalfBatch
+	24, // 20: tallymq.v1.DecideRequest.decisions:type_name -> tallymq.v1.Decision
+	27, // 21: tallymq.v1.DecideReply.results:type_name -> tallymq.v1.DecisionResult
+	36, // 22: tallymq.v1.DecisionResult.refusal:type_name -> tallymq.v1.Refusal
+	28, // 23: tallymq.v1.CommitRequest.handles:type_name -> tallymq.v1.Handle
+	28, // 24: tallymq.v1.RollBackRequest.handles:type_name -> tallymq.v1.Handle
 	9,  // 25: tallymq.v1.ProduceRequest.publish:type_name -> tallymq.v1.PublishRequest
-	20, // 26: tallymq.v1.ProduceRequest.prepare:type_name -> tallymq.v1.PrepareRequest
-	27, // 27: tallymq.v1.ProduceRequest.decide:type_name -> tallymq.v1.DecideRequest
-	27, // 28: tallymq.v1.ProduceRequest.piggyback:type_name -> tallymq.v1.DecideRequest
-	18, // 29: tallymq.v1.ProduceReply.publish:type_name -> tallymq.v1.PublishReply
-	24, // 30: tallymq.v1.ProduceReply.prepare:type_name -> tallymq.v1.PrepareReply
-	28, // 31: tallymq.v1.ProduceReply.decide:type_name -> tallymq.v1.DecideReply
-	38, // 32: tallymq.v1.ProduceReply.refusal:type_name -> tallymq.v1.Refusal
-	28, // 33: tallymq.v1.ProduceReply.piggyback:type_name -> tallymq.v1.DecideReply
-	37, // 34: tallymq.v1.ProduceReply.light:type_name -> tallymq.v1.LightOffer
-	40, // 35: tallymq.v1.SessionRequest.hello:type_name -> tallymq.v1.SessionHello
-	41, // 36: tallymq.v1.SessionRequest.answer:type_name -> tallymq.v1.CheckAnswer
-	43, // 37: tallymq.v1.SessionReply.welcome:type_name -> tallymq.v1.SessionWelcome
-	44, // 38: tallymq.v1.SessionReply.check:type_name -> tallymq.v1.Check
-	25, // 39: tallymq.v1.Check.half:type_name -> tallymq.v1.HalfBatch
+	18, // 26: tallymq.v1.ProduceRequest.prepare:type_name -> tallymq.v1.PrepareRequest
+	25, // 27: tallymq.v1.ProduceRequest.decide:type_name -> tallymq.v1.DecideRequest
+	25, // 28: tallymq.v1.ProduceRequest.piggyback:type_name -> tallymq.v1.DecideRequest
+	16, // 29: tallymq.v1.ProduceReply.publish:type_name -> tallymq.v1.PublishReply
+	22, // 30: tallymq.v1.ProduceReply.prepare:type_name -> tallymq.v1.PrepareReply
+	26, // 31: tallymq.v1.ProduceReply.decide:type_name -> tallymq.v1.DecideReply
+	36, // 32: tallymq.v1.ProduceReply.refusal:type_name -> tallymq.v1.Refusal
+	26, // 33: tallymq.v1.ProduceReply.piggyback:type_name -> tallymq.v1.DecideReply
+	35, // 34: tallymq.v1.ProduceReply.light:type_name -> tallymq.v1.LightOffer
+	38, // 35: tallymq.v1.SessionRequest.hello:type_name -> tallymq.v1.SessionHello
+	39, // 36: tallymq.v1.SessionRequest.answer:type_name -> tallymq.v1.CheckAnswer
+	41, // 37: tallymq.v1.SessionReply.welcome:type_name -> tallymq.v1.SessionWelcome
+	42, // 38: tallymq.v1.SessionReply.check:type_name -> tallymq.v1.Check
+	23, // 39: tallymq.v1.Check.half:type_name -> tallymq.v1.HalfBatch
 	5,  // 40: tallymq.v1.Check.records:type_name -> tallymq.v1.RecordBatch
-	46, // 41: tallymq.v1.SubscribeRequest.start:type_name -> tallymq.v1.SubscribeStart
-	49, // 42: tallymq.v1.SubscribeRequest.credit:type_name -> tallymq.v1.Credit
-	59, // 43: tallymq.v1.SubscribeRequest.acknowledge:type_name -> tallymq.v1.AcknowledgeRequest
-	60, // 44: tallymq.v1.SubscribeRequest.negative_acknowledge:type_name -> tallymq.v1.NegativeAcknowledgeRequest
-	61, // 45: tallymq.v1.SubscribeRequest.extend:type_name -> tallymq.v1.ExtendRequest
-	62, // 46: tallymq.v1.SubscribeRequest.release:type_name -> tallymq.v1.ReleaseRequest
+	44, // 41: tallymq.v1.SubscribeRequest.start:type_name -> tallymq.v1.SubscribeStart
+	47, // 42: tallymq.v1.SubscribeRequest.credit:type_name -> tallymq.v1.Credit
+	57, // 43: tallymq.v1.SubscribeRequest.acknowledge:type_name -> tallymq.v1.AcknowledgeRequest
+	58, // 44: tallymq.v1.SubscribeRequest.negative_acknowledge:type_name -> tallymq.v1.NegativeAcknowledgeRequest
+	59, // 45: tallymq.v1.SubscribeRequest.extend:type_name -> tallymq.v1.ExtendRequest
+	60, // 46: tallymq.v1.SubscribeRequest.release:type_name -> tallymq.v1.ReleaseRequest
 	1,  // 47: tallymq.v1.SubscribeStart.start_at:type_name -> tallymq.v1.StartAt
-	47, // 48: tallymq.v1.SubscribeStart.handler:type_name -> tallymq.v1.Handler
-	47, // 49: tallymq.v1.HandlerConflict.handlers:type_name -> tallymq.v1.Handler
-	51, // 50: tallymq.v1.SubscribeReply.delivery:type_name -> tallymq.v1.Delivery
-	66, // 51: tallymq.v1.SubscribeReply.lease:type_name -> tallymq.v1.LeaseReply
-	38, // 52: tallymq.v1.SubscribeReply.refusal:type_name -> tallymq.v1.Refusal
-	51, // 53: tallymq.v1.SubscribeReply.more_deliveries:type_name -> tallymq.v1.Delivery
-	58, // 54: tallymq.v1.SubscribeReply.open_leases:type_name -> tallymq.v1.LeasedRange
-	48, // 55: tallymq.v1.SubscribeReply.handler_conflict:type_name -> tallymq.v1.HandlerConflict
+	45, // 48: tallymq.v1.SubscribeStart.handler:type_name -> tallymq.v1.Handler
+	45, // 49: tallymq.v1.HandlerConflict.handlers:type_name -> tallymq.v1.Handler
+	49, // 50: tallymq.v1.SubscribeReply.delivery:type_name -> tallymq.v1.Delivery
+	64, // 51: tallymq.v1.SubscribeReply.lease:type_name -> tallymq.v1.LeaseReply
+	36, // 52: tallymq.v1.SubscribeReply.refusal:type_name -> tallymq.v1.Refusal
+	49, // 53: tallymq.v1.SubscribeReply.more_deliveries:type_name -> tallymq.v1.Delivery
+	56, // 54: tallymq.v1.SubscribeReply.open_leases:type_name -> tallymq.v1.LeasedRange
+	46, // 55: tallymq.v1.SubscribeReply.handler_conflict:type_name -> tallymq.v1.HandlerConflict
 	5,  // 56: tallymq.v1.Delivery.records:type_name -> tallymq.v1.RecordBatch
 	1,  // 57: tallymq.v1.FetchRequest.start_at:type_name -> tallymq.v1.StartAt
-	51, // 58: tallymq.v1.FetchReply.deliveries:type_name -> tallymq.v1.Delivery
-	51, // 59: tallymq.v1.ReadReply.deliveries:type_name -> tallymq.v1.Delivery
-	58, // 60: tallymq.v1.AcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	58, // 61: tallymq.v1.NegativeAcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	58, // 62: tallymq.v1.ExtendRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	58, // 63: tallymq.v1.ReleaseRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	58, // 64: tallymq.v1.PostponeRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	49, // 58: tallymq.v1.FetchReply.deliveries:type_name -> tallymq.v1.Delivery
+	49, // 59: tallymq.v1.ReadReply.deliveries:type_name -> tallymq.v1.Delivery
+	56, // 60: tallymq.v1.AcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	56, // 61: tallymq.v1.NegativeAcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	56, // 62: tallymq.v1.ExtendRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	56, // 63: tallymq.v1.ReleaseRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	56, // 64: tallymq.v1.PostponeRequest.ranges:type_name -> tallymq.v1.LeasedRange
 	1,  // 65: tallymq.v1.JoinGroupRequest.start_at:type_name -> tallymq.v1.StartAt
 	2,  // 66: tallymq.v1.LeaseReply.results:type_name -> tallymq.v1.LeaseResult
-	70, // 67: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
-	71, // 68: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
-	72, // 69: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
+	68, // 67: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
+	69, // 68: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
+	70, // 69: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
 	9,  // 70: tallymq.v1.Messaging.Publish:input_type -> tallymq.v1.PublishRequest
-	20, // 71: tallymq.v1.Messaging.Prepare:input_type -> tallymq.v1.PrepareRequest
-	31, // 72: tallymq.v1.Messaging.Commit:input_type -> tallymq.v1.CommitRequest
-	33, // 73: tallymq.v1.Messaging.RollBack:input_type -> tallymq.v1.RollBackRequest
-	35, // 74: tallymq.v1.Messaging.Produce:input_type -> tallymq.v1.ProduceRequest
-	11, // 75: tallymq.v1.Messaging.EnableShipments:input_type -> tallymq.v1.EnableShipmentsRequest
-	13, // 76: tallymq.v1.Messaging.FenceSource:input_type -> tallymq.v1.FenceSourceRequest
-	15, // 77: tallymq.v1.Messaging.FindDataEnd:input_type -> tallymq.v1.FindDataEndRequest
-	39, // 78: tallymq.v1.Messaging.Session:input_type -> tallymq.v1.SessionRequest
-	45, // 79: tallymq.v1.Messaging.Subscribe:input_type -> tallymq.v1.SubscribeRequest
-	52, // 80: tallymq.v1.Messaging.Fetch:input_type -> tallymq.v1.FetchRequest
-	54, // 81: tallymq.v1.Messaging.ClaimFilter:input_type -> tallymq.v1.ClaimFilterRequest
-	56, // 82: tallymq.v1.Messaging.Read:input_type -> tallymq.v1.ReadRequest
-	59, // 83: tallymq.v1.Messaging.Acknowledge:input_type -> tallymq.v1.AcknowledgeRequest
-	60, // 84: tallymq.v1.Messaging.NegativeAcknowledge:input_type -> tallymq.v1.NegativeAcknowledgeRequest
-	61, // 85: tallymq.v1.Messaging.Extend:input_type -> tallymq.v1.ExtendRequest
-	62, // 86: tallymq.v1.Messaging.Release:input_type -> tallymq.v1.ReleaseRequest
-	63, // 87: tallymq.v1.Messaging.Postpone:input_type -> tallymq.v1.PostponeRequest
-	64, // 88: tallymq.v1.Messaging.JoinGroup:input_type -> tallymq.v1.JoinGroupRequest
-	67, // 89: tallymq.v1.Messaging.Route:input_type -> tallymq.v1.RouteRequest
-	68, // 90: tallymq.v1.Messaging.WatchRoutes:input_type -> tallymq.v1.WatchRoutesRequest
-	18, // 91: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
-	24, // 92: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
-	32, // 93: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
-	34, // 94: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
-	36, // 95: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
-	12, // 96: tallymq.v1.Messaging.EnableShipments:output_type -> tallymq.v1.EnableShipmentsReply
-	14, // 97: tallymq.v1.Messaging.FenceSource:output_type -> tallymq.v1.FenceSourceReply
-	16, // 98: tallymq.v1.Messaging.FindDataEnd:output_type -> tallymq.v1.FindDataEndReply
-	42, // 99: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
-	50, // 100: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
-	53, // 101: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
-	55, // 102: tallymq.v1.Messaging.ClaimFilter:output_type -> tallymq.v1.ClaimFilterReply
-	57, // 103: tallymq.v1.Messaging.Read:output_type -> tallymq.v1.ReadReply
-	66, // 104: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
-	66, // 105: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
-	66, // 106: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
-	66, // 107: tallymq.v1.Messaging.Release:output_type -> tallymq.v1.LeaseReply
-	66, // 108: tallymq.v1.Messaging.Postpone:output_type -> tallymq.v1.LeaseReply
-	65, // 109: tallymq.v1.Messaging.JoinGroup:output_type -> tallymq.v1.JoinGroupReply
-	69, // 110: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
-	69, // 111: tallymq.v1.Messaging.WatchRoutes:output_type -> tallymq.v1.RouteReply
-	91, // [91:112] is the sub-list for method output_type
-	70, // [70:91] is the sub-list for method input_type
+	18, // 71: tallymq.v1.Messaging.Prepare:input_type -> tallymq.v1.PrepareRequest
+	29, // 72: tallymq.v1.Messaging.Commit:input_type -> tallymq.v1.CommitRequest
+	31, // 73: tallymq.v1.Messaging.RollBack:input_type -> tallymq.v1.RollBackRequest
+	33, // 74: tallymq.v1.Messaging.Produce:input_type -> tallymq.v1.ProduceRequest
+	11, // 75: tallymq.v1.Messaging.FenceSource:input_type -> tallymq.v1.FenceSourceRequest
+	13, // 76: tallymq.v1.Messaging.FindDataEnd:input_type -> tallymq.v1.FindDataEndRequest
+	37, // 77: tallymq.v1.Messaging.Session:input_type -> tallymq.v1.SessionRequest
+	43, // 78: tallymq.v1.Messaging.Subscribe:input_type -> tallymq.v1.SubscribeRequest
+	50, // 79: tallymq.v1.Messaging.Fetch:input_type -> tallymq.v1.FetchRequest
+	52, // 80: tallymq.v1.Messaging.ClaimFilter:input_type -> tallymq.v1.ClaimFilterRequest
+	54, // 81: tallymq.v1.Messaging.Read:input_type -> tallymq.v1.ReadRequest
+	57, // 82: tallymq.v1.Messaging.Acknowledge:input_type -> tallymq.v1.AcknowledgeRequest
+	58, // 83: tallymq.v1.Messaging.NegativeAcknowledge:input_type -> tallymq.v1.NegativeAcknowledgeRequest
+	59, // 84: tallymq.v1.Messaging.Extend:input_type -> tallymq.v1.ExtendRequest
+	60, // 85: tallymq.v1.Messaging.Release:input_type -> tallymq.v1.ReleaseRequest
+	61, // 86: tallymq.v1.Messaging.Postpone:input_type -> tallymq.v1.PostponeRequest
+	62, // 87: tallymq.v1.Messaging.JoinGroup:input_type -> tallymq.v1.JoinGroupRequest
+	65, // 88: tallymq.v1.Messaging.Route:input_type -> tallymq.v1.RouteRequest
+	66, // 89: tallymq.v1.Messaging.WatchRoutes:input_type -> tallymq.v1.WatchRoutesRequest
+	16, // 90: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
+	22, // 91: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
+	30, // 92: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
+	32, // 93: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
+	34, // 94: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
+	12, // 95: tallymq.v1.Messaging.FenceSource:output_type -> tallymq.v1.FenceSourceReply
+	14, // 96: tallymq.v1.Messaging.FindDataEnd:output_type -> tallymq.v1.FindDataEndReply
+	40, // 97: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
+	48, // 98: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
+	51, // 99: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
+	53, // 100: tallymq.v1.Messaging.ClaimFilter:output_type -> tallymq.v1.ClaimFilterReply
+	55, // 101: tallymq.v1.Messaging.Read:output_type -> tallymq.v1.ReadReply
+	64, // 102: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
+	64, // 103: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
+	64, // 104: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
+	64, // 105: tallymq.v1.Messaging.Release:output_type -> tallymq.v1.LeaseReply
+	64, // 106: tallymq.v1.Messaging.Postpone:output_type -> tallymq.v1.LeaseReply
+	63, // 107: tallymq.v1.Messaging.JoinGroup:output_type -> tallymq.v1.JoinGroupReply
+	67, // 108: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
+	67, // 109: tallymq.v1.Messaging.WatchRoutes:output_type -> tallymq.v1.RouteReply
+	90, // [90:110] is the sub-list for method output_type
+	70, // [70:90] is the sub-list for method input_type
 	70, // [70:70] is the sub-list for extension type_name
 	70, // [70:70] is the sub-list for extension extendee
 	0,  // [0:70] is the sub-list for field type_name
@@ -6583,31 +6515,31 @@ func file_tallymq_proto_messaging_proto_init() {
 		return
 	}
 	file_tallymq_proto_messaging_proto_msgTypes[7].OneofWrappers = []any{}
-	file_tallymq_proto_messaging_proto_msgTypes[13].OneofWrappers = []any{}
-	file_tallymq_proto_messaging_proto_msgTypes[17].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[11].OneofWrappers = []any{}
+	file_tallymq_proto_messaging_proto_msgTypes[15].OneofWrappers = []any{
 		(*PrepareRequest_Coordinator)(nil),
 		(*PrepareRequest_Participants)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[32].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[30].OneofWrappers = []any{
 		(*ProduceRequest_Publish)(nil),
 		(*ProduceRequest_Prepare)(nil),
 		(*ProduceRequest_Decide)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[33].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[31].OneofWrappers = []any{
 		(*ProduceReply_Publish)(nil),
 		(*ProduceReply_Prepare)(nil),
 		(*ProduceReply_Decide)(nil),
 		(*ProduceReply_Refusal)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[36].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[34].OneofWrappers = []any{
 		(*SessionRequest_Hello)(nil),
 		(*SessionRequest_Answer)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[39].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[37].OneofWrappers = []any{
 		(*SessionReply_Welcome)(nil),
 		(*SessionReply_Check)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[42].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[40].OneofWrappers = []any{
 		(*SubscribeRequest_Start)(nil),
 		(*SubscribeRequest_Credit)(nil),
 		(*SubscribeRequest_Acknowledge)(nil),
@@ -6615,7 +6547,7 @@ func file_tallymq_proto_messaging_proto_init() {
 		(*SubscribeRequest_Extend)(nil),
 		(*SubscribeRequest_Release)(nil),
 	}
-	file_tallymq_proto_messaging_proto_msgTypes[47].OneofWrappers = []any{
+	file_tallymq_proto_messaging_proto_msgTypes[45].OneofWrappers = []any{
 		(*SubscribeReply_Delivery)(nil),
 		(*SubscribeReply_Lease)(nil),
 		(*SubscribeReply_Refusal)(nil),
@@ -6626,7 +6558,7 @@ func file_tallymq_proto_messaging_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_messaging_proto_rawDesc), len(file_tallymq_proto_messaging_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   70,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -49,7 +49,6 @@ const (
 	Messaging_Commit_FullMethodName              = "/tallymq.v1.Messaging/Commit"
 	Messaging_RollBack_FullMethodName            = "/tallymq.v1.Messaging/RollBack"
 	Messaging_Produce_FullMethodName             = "/tallymq.v1.Messaging/Produce"
-	Messaging_EnableShipments_FullMethodName     = "/tallymq.v1.Messaging/EnableShipments"
 	Messaging_FenceSource_FullMethodName         = "/tallymq.v1.Messaging/FenceSource"
 	Messaging_FindDataEnd_FullMethodName         = "/tallymq.v1.Messaging/FindDataEnd"
 	Messaging_Session_FullMethodName             = "/tallymq.v1.Messaging/Session"
@@ -83,8 +82,6 @@ type MessagingClient interface {
 	RollBack(ctx context.Context, in *RollBackRequest, opts ...grpc.CallOption) (*RollBackReply, error)
 	// Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send.
 	Produce(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ProduceRequest, ProduceReply], error)
-	// Lets outbox shippers publish shipments. Any node serves it.
-	EnableShipments(ctx context.Context, in *EnableShipmentsRequest, opts ...grpc.CallOption) (*EnableShipmentsReply, error)
 	// Takes a topic over from the earlier outbox shippers of a source. Any node serves it.
 	FenceSource(ctx context.Context, in *FenceSourceRequest, opts ...grpc.CallOption) (*FenceSourceReply, error)
 	// Tells an outbox shipper what this cluster may lack after a restore, a recovery or a failover. Any node serves it.
@@ -178,16 +175,6 @@ func (c *messagingClient) Produce(ctx context.Context, opts ...grpc.CallOption) 
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Messaging_ProduceClient = grpc.BidiStreamingClient[ProduceRequest, ProduceReply]
-
-func (c *messagingClient) EnableShipments(ctx context.Context, in *EnableShipmentsRequest, opts ...grpc.CallOption) (*EnableShipmentsReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(EnableShipmentsReply)
-	err := c.cc.Invoke(ctx, Messaging_EnableShipments_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
 
 func (c *messagingClient) FenceSource(ctx context.Context, in *FenceSourceRequest, opts ...grpc.CallOption) (*FenceSourceReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -370,8 +357,6 @@ type MessagingServer interface {
 	RollBack(context.Context, *RollBackRequest) (*RollBackReply, error)
 	// Pipelines publish, prepare and decide requests on one stream. This is the most efficient way to send.
 	Produce(grpc.BidiStreamingServer[ProduceRequest, ProduceReply]) error
-	// Lets outbox shippers publish shipments. Any node serves it.
-	EnableShipments(context.Context, *EnableShipmentsRequest) (*EnableShipmentsReply, error)
 	// Takes a topic over from the earlier outbox shippers of a source. Any node serves it.
 	FenceSource(context.Context, *FenceSourceRequest) (*FenceSourceReply, error)
 	// Tells an outbox shipper what this cluster may lack after a restore, a recovery or a failover. Any node serves it.
@@ -427,9 +412,6 @@ func (UnimplementedMessagingServer) RollBack(context.Context, *RollBackRequest) 
 }
 func (UnimplementedMessagingServer) Produce(grpc.BidiStreamingServer[ProduceRequest, ProduceReply]) error {
 	return status.Error(codes.Unimplemented, "method Produce not implemented")
-}
-func (UnimplementedMessagingServer) EnableShipments(context.Context, *EnableShipmentsRequest) (*EnableShipmentsReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method EnableShipments not implemented")
 }
 func (UnimplementedMessagingServer) FenceSource(context.Context, *FenceSourceRequest) (*FenceSourceReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method FenceSource not implemented")
@@ -575,24 +557,6 @@ func _Messaging_Produce_Handler(srv interface{}, stream grpc.ServerStream) error
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Messaging_ProduceServer = grpc.BidiStreamingServer[ProduceRequest, ProduceReply]
-
-func _Messaging_EnableShipments_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(EnableShipmentsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(MessagingServer).EnableShipments(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Messaging_EnableShipments_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(MessagingServer).EnableShipments(ctx, req.(*EnableShipmentsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
 
 func _Messaging_FenceSource_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(FenceSourceRequest)
@@ -857,10 +821,6 @@ var Messaging_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RollBack",
 			Handler:    _Messaging_RollBack_Handler,
-		},
-		{
-			MethodName: "EnableShipments",
-			Handler:    _Messaging_EnableShipments_Handler,
 		},
 		{
 			MethodName: "FenceSource",

@@ -41,7 +41,6 @@ test("a wrong setting is named", async (t) => {
     [{ tokenFile: "missing" }, /`tokenFile` is unusable.*missing/],
     [{ token: "a", nodes: [NOWHERE, "mq.invalid:7070"] }, /only over TLS or loopback.*mq.invalid/],
     [{ tokenFile: "a", nodes: ["127.0.0.1.invalid:7070"] }, /only over TLS or loopback/],
-    [{ refuseRenamed: false }, /always refused/],
     [{ token: "a", tokenFile: "b" }, /either `token` or `tokenFile`/],
     [{ database: undefined }, /passes `noDatabase`/],
     [{ failFast: "false" }, /`failFast` must be true or false/],
@@ -56,7 +55,6 @@ test("a wrong setting is named", async (t) => {
   const right = [
     { token: "a", nodes: ["localhost:1", "127.1.2.3:1", "[::1]:1"] },
     { token: "a", nodes: ["mq.invalid:7070"], tls: true },
-    { refuseRenamed: true },
   ];
   for (const options of right)
     assert.doesNotThrow(() => new Tally({ service: name, database: noDatabase, ...options }));

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections.abc import Callable, Collection
 
 from tallymq._transport.channel import FORWARDING, MESSAGING, Channels
@@ -17,6 +18,8 @@ from tallymq.exceptions import Refused, TallyError, Unavailable
 from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import Error
 
+SERVER_RELEASE_MIN = (0, 11)
+"""The oldest release of a server that this client works with."""
 ASK_TIMEOUT_S = 2.0
 REPEAT_FACTOR = 4
 """The factor on the timeout after a failure. A repeated request starts again at the end of a busy node's queue."""
@@ -158,8 +161,8 @@ class RouteRequests:
         reply = await channel.unary(MESSAGING + "Route", request, messaging_pb2.RouteReply, timeout_s)
         self._watch.note_answer(asyncio.get_running_loop().time() - began)
         self._channels.pin_cluster(reply.cluster)
-        if not (reply.node or reply.heartbeat_ms):
-            # Such a server would silently ignore options that this client relies on. Later ones refuse what they lack.
+        if _is_too_old(reply):
+            # Such a server would silently ignore options that this client relies on.
             raise too_old(f"{address.removesuffix(FORWARDING)} is too old for this client.")
         return reply
 
@@ -180,3 +183,11 @@ class RouteRequests:
         problem = Unavailable(f"No node of the cluster answered.{self.connect_error}")
         self.outages.failed(problem, errors, began)
         return problem
+
+
+def _is_too_old(reply: messaging_pb2.RouteReply) -> bool:
+    """Return whether a route shows that its server is older than `SERVER_RELEASE_MIN`."""
+    if not reply.release:
+        # Servers up to 0.11.0 name no release. Only the first few of them can be told from 0.11.0.
+        return not (reply.node or reply.heartbeat_ms)
+    return tuple(map(int, re.findall(r"[0-9]+", reply.release)[:2])) < SERVER_RELEASE_MIN

@@ -15,6 +15,7 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.shares.time_slices import Pace
 from tallymq.service.core.tasks import Tasks, wait_up_to
+from tallymq.service.version import VERSION
 
 SPREAD_MS_EACH = 15
 """What each watcher adds to `RouteReply.spread_ms`. Work that all clients spread thus arrives at a constant rate."""
@@ -54,6 +55,7 @@ class RouteFeed:
         """Return a route together with what this server adds to it."""
         reply = route_reply(route)
         reply.node = self._node
+        reply.release = VERSION
         reply.spread_ms = min(SPREAD_MS_EACH * len(self._watchers), SPREAD_MS_MAX)
         reply.heartbeat_ms = max(HEARTBEAT_MS_MIN, 2 * reply.spread_ms)
         connected = self._directory.connected_nodes()

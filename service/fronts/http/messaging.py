@@ -126,7 +126,6 @@ class PollParameters(Arguments):
     tags: Tags = ""
     where: Where = ""
     decompress: Decompress = False
-    refund_expired: Annotated[bool, Meta(description="Has no effect: an expired lease is always refunded.")] = False
     manual_attempts: Annotated[
         bool, Meta(description="The consumer runs a suspect alone by itself, after an extend with `begin_attempt`.")
     ] = False

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compatibility.breaks import GO
 from tests.compatibility.releases import unpack_commit
 from tests.support.releases import LATEST_RELEASE
 from tests.support.toolchains import GO_LIBRARY, GO_MODULE, pinned_go_tool, run_go_tool
@@ -31,7 +32,9 @@ def test_apidiff_finds_no_incompatible_change_since_the_last_release(tmp_path):
     # The release's own dependencies would take a minute to compile.
     for name in ("go.mod", "go.sum"):
         shutil.copy(GO_LIBRARY / name, tmp_path)
-    assert breaks(tmp_path, GO_LIBRARY) == []
+    found = breaks(tmp_path, GO_LIBRARY)
+    assert [line for line in found if not any(name in line and "removed" in line for name in GO)] == []
+    assert [name for name in GO if not any(name in line for line in found)] == []
 
 
 @pytest.mark.soak

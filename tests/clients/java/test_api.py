@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility import java_api
+from tests.compatibility.breaks import JAVA, SPRING_SETTINGS
 from tests.compatibility.comparison import breaks
 from tests.compatibility.releases import RECORDINGS
 from tests.support import java
@@ -74,7 +75,7 @@ def settings_of(jar: Path) -> dict:
 
 
 def test_japicmp_finds_no_incompatible_change_since_the_last_release(japicmp, current):
-    assert japicmp(RELEASED_JAR, current) == []
+    assert set(japicmp(RELEASED_JAR, current)) == JAVA.keys()
 
 
 def test_released_settings_keep_their_types_and_defaults(current):
@@ -83,7 +84,7 @@ def test_released_settings_keep_their_types_and_defaults(current):
     for name, (old, new) in CHANGED_DEFAULTS.items():
         if name in promised and promised[name][1] == old:
             promised[name][1] = new
-    assert breaks(promised, settings_of(current)) == []
+    assert set(breaks(promised, settings_of(current))) == {f"{name} is gone" for name in SPRING_SETTINGS}
 
 
 @pytest.mark.soak

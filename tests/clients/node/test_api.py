@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from tests.compatibility.breaks import NODE_OPTIONS
 from tests.compatibility.node_api import declarations
 from tests.compatibility.releases import RECORDINGS
 from tests.support import nodejs, toolchains
@@ -69,7 +70,10 @@ def assert_compatible(released, current, folder):
 
 def test_the_types_of_the_last_release_are_still_there(tmp_path):
     nodejs.build()
-    assert_compatible(load(RELEASED_TYPES), declarations(nodejs.PACKAGE), tmp_path)
+    released = load(RELEASED_TYPES)
+    for name in NODE_OPTIONS:
+        released["types.d.ts"] = re.sub(rf"^ +{name}\?: .*\n", "", released["types.d.ts"], flags=re.MULTILINE)
+    assert_compatible(released, declarations(nodejs.PACKAGE), tmp_path)
 
 
 def test_an_adapter_shows_no_internal_field():

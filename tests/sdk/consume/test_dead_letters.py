@@ -125,12 +125,6 @@ def test_many_ids_take_one_walk_and_the_missing_ones_are_named(cluster, topic, b
     assert sorted(each.message.id for each in left) == sorted(ids[8:])
 
 
-def test_a_leader_that_ignores_further_ids_stops_the_walk():
-    walk = Walk(pb.DiscardDeadLettersRequest(message_id=bytes(16), more_message_ids=[b"a" * 16]))
-    with pytest.raises(exceptions.Refused, match="one id at a time"):
-        walk.answered(pb.HandledDeadLetters(count=1))
-
-
 @pytest.mark.long
 def test_the_audit_log_has_each_deleted_id(cluster, topic, bare_cli):
     with Tally(cluster.url) as tally:

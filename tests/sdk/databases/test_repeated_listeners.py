@@ -67,10 +67,9 @@ def drained_events(db):
     return db.info.pop("events", ())
 
 
-@pytest.mark.parametrize("rule", [None, "skip_rerun"])
-def test_a_listener_writes_once_if_the_program_ends_with_its_commit(run, sessions, path, rule):
+def test_a_listener_writes_once_if_the_program_ends_with_its_commit(run, sessions, path):
     event.listen(sessions, "before_commit", lambda db: kept_events(db) and db.execute(FEE))
-    run(debit, listener_rule=rule)
+    run(debit)
     assert balance(path) == 899
 
 
@@ -168,7 +167,7 @@ def test_a_listener_that_adds_to_the_objects_for_after_commit_loses_none(run, se
     assert len(indexed) == 2
 
 
-@pytest.mark.parametrize("options", [{"listener_rule": "rerun"}, {"guard": "session"}, {"guard": 1}])
+@pytest.mark.parametrize("options", [{"guard": "connection"}, {"guard": 1}])
 def test_an_unknown_choice_is_refused(options):
     with pytest.raises(ConfigurationError, match=f"{next(iter(options))} is"):
         Tally("memory://", **options)

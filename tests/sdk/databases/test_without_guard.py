@@ -52,8 +52,3 @@ async def test_a_handler_that_commits_runs_singly_and_its_later_failure_is_logge
 def test_guard_is_a_flag():
     with pytest.raises(ConfigurationError, match="True or False"):
         Tally("memory://", guard="off")
-
-
-def test_the_value_connection_means_true():
-    with Tally("memory://", guard="connection") as tally:
-        assert tally.settings.guard is True

@@ -220,11 +220,13 @@ def test_a_wrong_mode_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
         Tally()
 
 
-async def test_a_server_that_is_too_old_is_refused_by_name() -> None:
+@pytest.mark.parametrize(("release", "node"), [("", ""), ("0.9.0", "node-1")])
+async def test_a_server_that_is_too_old_is_refused_by_name(release: str, node: str) -> None:
     class TooOld(Advertising):
         async def Route(self, request, context):
             reply = await super().Route(request, context)
-            reply.ClearField("node")
+            reply.release = release
+            reply.node = node
             return reply
 
     async with serving(TooOld("a:1", "b:1")) as at, AsyncTally(f"tally://{at}", timeout_s=600) as tally:

@@ -133,7 +133,7 @@ CALLS = {
 async def test_every_call_is_authorized_before_it_acts(denied, broker):
     public = {name for name in (*vars(type(broker)), *BY_NAME) if not name.startswith("_") and "." not in name}
     # Enabling shipments and listing epochs need only an identity, which the security matrix tests.
-    assert public - {"enable_shipments", "list_epochs"} == set(CALLS)
+    assert public - {"list_epochs"} == set(CALLS)
     for name, (action, resource, arguments, keywords) in CALLS.items():
         denied.clear()
         with pytest.raises(Refused, match="NOT_AN_OPERATOR"):

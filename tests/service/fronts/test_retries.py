@@ -34,7 +34,7 @@ HARMLESS = """
     SyncShardTime EraseDeleted SetZones Postpone FinishUpgrade LeaveTopic ClaimGroup StartGroup MoveGroup
     SetAuthMode TransferShard UndrainNode UpdateGroup UpdateTenant UpdateTopic UpdateUserQuotas UpdateWebhook
     ResumeUser SuspendUser UpdateDefaultQuotas
-    DeleteMqttSession DeleteRetainedMessage EnableShipments FenceSource PrepareBatch CommitBatch RollbackBatch
+    DeleteMqttSession DeleteRetainedMessage FenceSource PrepareBatch CommitBatch RollbackBatch
 """
 """The changes whose repeat has no further effect."""
 

@@ -143,7 +143,6 @@ MESSAGING = (
     Row(
         "Messaging.Session", producers("decide"), lambda n: [{"hello": {"producer_group": n.producers, "instance": 1}}]
     ),
-    Row("Messaging.EnableShipments", ()),
     Row("Messaging.FenceSource", topic("publish"), lambda n: {"topic": n.topic, "source": bytes(16), "token": 1}),
     Row("Messaging.FindDataEnd", topic("publish"), lambda n: {"topic": n.topic}),
     Row("Messaging.Subscribe", CONSUME, subscription),

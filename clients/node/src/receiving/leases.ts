@@ -36,7 +36,7 @@ export class Leases {
     private readonly problems: Problems,
     private readonly onRoom: () => void,
   ) {
-    this.#postponer = new Postponer(broker, problems);
+    this.#postponer = new Postponer(broker);
   }
 
   /** How many more leases fit. */

@@ -188,12 +188,6 @@ class PlainJdbcTest {
         assertThat(app.drain()).isEmpty();
     }
 
-    @AnyPlatform
-    @Test
-    void theRefusalOfARenameCannotBeTurnedOff() {
-        assertThatThrownBy(() -> builder().refuseRenamed(false)).hasMessageContaining("cannot be false");
-    }
-
     private void startParticipant() {
         try (TallyClient other = builder().build()) {
             other.listen(Subscription.to(app.name).group("step").sagaParticipant(true), (connection, delivery) -> {});

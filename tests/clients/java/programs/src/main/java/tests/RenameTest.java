@@ -169,7 +169,7 @@ class RenameTest {
         var deliveries = new LinkedBlockingQueue<Delivery>();
         TallyClient.Handler handler = (connection, delivery) -> deliveries.add(delivery);
         try (var pool = Services.pool(App.URL, 1);
-                var client = TallyClient.builder(service, pool).nodes(App.NODES).refuseRenamed(true).build()) {
+                var client = TallyClient.builder(service, pool).nodes(App.NODES).build()) {
             assertThatThrownBy(() -> client.listen(Subscription.to(old.name), handler))
                     .isInstanceOf(TallyException.class)
                     .hasMessageContaining("as group \"collector\"");

@@ -5,6 +5,9 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import io.micrometer.common.KeyValue;
+import io.micrometer.observation.Observation;
+import io.micrometer.observation.ObservationHandler;
 import io.micrometer.observation.ObservationRegistry;
 import io.micrometer.observation.transport.ReceiverContext;
 import io.micrometer.observation.transport.SenderContext;
@@ -56,7 +59,6 @@ class StarterTest {
             topic=missing                   | UNKNOWN_TOPIC
             tallymq.token-file=missing.key  | token-file cannot be read: missing.key
             tallymq.listener.timeout=-1s    | timeout must be between
-            tallymq.refuse-renamed=false    | cannot be false
             tallymq.mode=no-database        | set transactional = false
             """)
     void aWrongSettingStopsTheStart(String setting, String cause) {
@@ -255,6 +257,33 @@ class StarterTest {
         try (App started = app.start(App.Collector.class)) {
             app.drain();
             assertThat(App.take(seen)).isEqualTo("tallymq.listener trace");
+        }
+    }
+
+    @Test
+    void observationsNameTheSystemAndTheOperation() throws Exception {
+        var seen = new LinkedBlockingQueue<Observation.Context>();
+        var registry = ObservationRegistry.create();
+        registry.observationConfig().observationHandler(new ObservationHandler<>() {
+            @Override
+            public boolean supportsContext(Observation.Context context) {
+                return context instanceof ReceiverContext<?>;
+            }
+
+            @Override
+            public void onStart(Observation.Context context) {
+                seen.add(context);
+            }
+        });
+        var app = new App();
+        app.context.registerBean(ObservationRegistry.class, () -> registry);
+        try (App started = app.start(App.Collector.class)) {
+            app.drain();
+            assertThat(App.take(seen).getLowCardinalityKeyValues())
+                    .contains(
+                            KeyValue.of("messaging.system.name", "tallymq"),
+                            KeyValue.of("messaging.operation.name", "process"),
+                            KeyValue.of("messaging.operation.type", "process"));
         }
     }
 

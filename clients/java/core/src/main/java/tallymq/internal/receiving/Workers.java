@@ -73,7 +73,7 @@ final class Workers {
         this.calls = new CallThreads(options);
         this.backlog = new Backlog(calls::capacity);
         this.leases = new Leases(broker, options.lease(), problems);
-        this.postponer = new Postponer(broker, leases, problems);
+        this.postponer = new Postponer(broker, leases);
         this.parked = new ParkedMessages(options, leases, timer, problems);
         this.failures = new FailureLog(options.group());
         this.sagas = new SagaFailures(options, publisher);
