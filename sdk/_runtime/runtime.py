@@ -159,7 +159,9 @@ class Runtime:
             self._shipper = Shipper(self.engine, background_sql, self._outbox, self._cleaner)
         self._unshipped: UnshippedRows | None = None
         if self._shipper is None and self._background_sql is not None and not registry.by_status:
-            self._unshipped = UnshippedRows(self._background_sql, registry.settings.group)
+            self._unshipped = UnshippedRows(
+                self._background_sql, registry.settings.group, lambda: self._cleaner.has_committed
+            )
         self._checks: Checks | None = None
         self._sessions: Sessions | None = None
         self._isolation = Isolation()

@@ -1,13 +1,17 @@
-"""Notices the outbox rows of a client that has no outbox shipper, as a change back to half messages leaves them."""
+"""Notices what a client with half messages misses of its group's outbox: rows that wait, and the keeping of sent rows.
+
+A change back from outbox mode leaves both.
+"""
 
 import asyncio
 import logging
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 
 from tallymq._base.tasks import end_tasks
 from tallymq._db import left_behind
 from tallymq._db.background_sql import BackgroundSql
 from tallymq._db.steps import Rows, Statement
+from tallymq._outbox import keeping
 from tallymq._outbox.other_groups import waiting_rows
 from tallymq.types import Health
 
@@ -20,8 +24,10 @@ IDLE_S = 600.0
 class UnshippedRows:
     """Watches the outbox rows of the client's own producer group. Belongs to the engine's loop."""
 
-    def __init__(self, database: BackgroundSql, group: str) -> None:
+    def __init__(self, database: BackgroundSql, group: str, has_sent: Callable[[], bool]) -> None:
         self._group = group
+        self._has_sent = has_sent
+        self._unkept = left_behind.LeftBehind(database, self._look_for_keeping, _describe_unkept)
         self._left_behind = left_behind.LeftBehind(database, self._look, _describe)
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -36,7 +42,8 @@ class UnshippedRows:
 
     def health(self) -> Health:
         """Return its part of the client's health, which affects neither probe. Thread-safe."""
-        return self._left_behind.health()
+        problems = self._left_behind.health().problems + self._unkept.health().problems
+        return Health(is_live=True, problems=problems, background_problems=problems)
 
     async def _run(self) -> None:
         # The first look waits too, so that a short-lived program pays nothing.
@@ -44,13 +51,27 @@ class UnshippedRows:
         while True:
             try:
                 await self._left_behind.check()
+                # A process that only receives has nothing to keep.
+                if self._has_sent():
+                    await self._unkept.check()
             except Exception as error:  # noqa: BLE001 - half messages need neither the table nor a right to it
                 log.debug("tallymq_outbox cannot be searched for unshipped rows: %s", type(error).__name__)
-            await asyncio.sleep(left_behind.LOOK_S if self._left_behind.groups else IDLE_S)
+            await asyncio.sleep(left_behind.LOOK_S if self._left_behind.groups or self._unkept.groups else IDLE_S)
 
     def _look(self, _dialect: str) -> Generator[Statement, Rows, left_behind.Work]:
         of_all_groups = yield from waiting_rows(own="")
         return {group: work for group, work in of_all_groups.items() if group == self._group}
+
+    def _look_for_keeping(self, dialect: str) -> Generator[Statement, Rows, left_behind.Work]:
+        known = yield from keeping.find(dialect, self._group)
+        return {self._group: known.keep_ms} if known is not None and known.keep_ms else {}
+
+
+def _describe_unkept(group: str) -> str:
+    return (
+        f"Producer group {group} keeps its sent rows, but this process sends half messages, which leave no copy. A "
+        'restore of the cluster would lose them. Set mode="outbox" here, or keep_sent="off" in a process that has it.'
+    )
 
 
 def _describe(group: str) -> str:

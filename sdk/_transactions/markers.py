@@ -57,6 +57,8 @@ class MarkerCleaner:
         self._background_sql = background_sql
         self._confirmed: list[str] = []
         self._swept = ""
+        self.has_committed = False
+        """Whether this client has sent the commit of a half message."""
         self.streak = FailureStreak("Deleting old markers")
         self._wake = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -70,6 +72,7 @@ class MarkerCleaner:
         """Send commits without waiting, and queue each marker for deletion once its commit is confirmed."""
         if self._engine.closed:
             return
+        self.has_committed = True
         for handle, future in zip(handles, self._engine.decide_soon(handles, commit=True), strict=True):
             future.add_done_callback(lambda done, handle=handle: self._decided(handle, done))  # type: ignore[misc]
 

@@ -7,7 +7,9 @@ import pytest
 
 from tallymq import ConfigurationError, Tally
 from tallymq._base.records import outgoing
+from tallymq._db import left_behind
 from tallymq._outbox import keeper, keeping, kept_upkeep, leases, rows
+from tallymq._runtime import unshipped
 from tallymq.doctor import examine
 from tests.support.sdk.keeping import HOUR_MS, age, commit, send, sender, state
 from tests.support.sdk.outbox import shipped_bodies
@@ -160,6 +162,18 @@ def test_the_doctor_compares_the_time_with_the_last_backup(memory_broker, db):
     now = datetime.now(UTC)
     assert problems_of(db, last_backup=now - timedelta(days=1)) == []
     assert "A restore would lose" in problems_of(db, last_backup=now - timedelta(days=3))[0]
+
+
+def test_a_process_of_the_group_that_sends_half_messages_says_that_it_keeps_none(memory_broker, db, monkeypatch):
+    monkeypatch.setattr(left_behind, "LOOK_S", 0.05)
+    monkeypatch.setattr(unshipped, "IDLE_S", 0.05)
+    with sender(memory_broker, db) as tally:
+        send(tally, db, [1])
+    with Tally(memory_broker.url, group="bank", database=db.url) as tally:
+        tally.start()
+        commit(tally, db, [2])
+        (problem,) = wait_for("the problem", lambda: tally.health().background_problems)
+    assert "sends half messages, which leave no copy" in problem
 
 
 def test_a_backup_from_the_time_of_half_messages_is_not_covered(memory_broker, db):
