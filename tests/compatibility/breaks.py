@@ -36,6 +36,9 @@ SURFACE = {
 A `*` stands for one name. It covers no signature, and nothing that is gone.
 """
 
+REMOVED_PARAMETERS = ("&refund_expired=true",)
+"""The parts of recorded requests that `SURFACE` lists as gone. The replies to the rest are still compared."""
+
 GO = {
     "RefuseRenamed": "remove `RefuseRenamed`",
     "ReserveConnection": "`ReserveConnection`",
@@ -53,6 +56,13 @@ SPRING_SETTINGS = {"tallymq.refuse-renamed": _JAVA_RENAME}
 
 NODE_OPTIONS = {"refuseRenamed": "Node.js: remove `refuseRenamed`"}
 """The step for each removed option of the Node.js package."""
+
+
+def current_name(name: str) -> str:
+    """Return the name that a fact of the last release has today."""
+    for parameter in REMOVED_PARAMETERS:
+        name = name.replace(parameter, "")
+    return name
 
 
 def rule_for(name: str, *, is_gone: bool) -> str:

@@ -18,6 +18,7 @@ from tests.compatibility.breaks import (
     PROGRAMS,
     SPRING_SETTINGS,
     SURFACE,
+    current_name,
     rule_for,
     upgrading_steps,
 )
@@ -49,7 +50,7 @@ def current(tmp_path_factory):
 
 @pytest.mark.long
 def test_everything_that_a_release_offered_is_still_there(current):
-    released = {name: fact for name, fact in load(SURFACES[-1]).items() if not is_retired(name)}
+    released = {current_name(name): fact for name, fact in load(SURFACES[-1]).items() if not is_retired(name)}
     broken = {name: found for name, fact in released.items() if (found := breaks({name: fact}, current))}
     rules = {name: rule_for(name, is_gone=name not in current) for name in broken}
     assert [broken[name] for name, rule in rules.items() if rule not in SURFACE] == []
