@@ -15,6 +15,7 @@ from tallymq.service.core.forwarding import route_feed
 from tallymq.service.core.shares import turns
 from tallymq.service.fronts.grpc.calls import Calls
 from tallymq.service.server import node as node_module
+from tallymq.service.version import VERSION
 from tests.support.service.running import SECONDS, batch, bodies, error_info
 from tests.support.waiting import until
 
@@ -51,6 +52,10 @@ async def test_every_watcher_gets_a_change_and_learns_how_many_they_are(instant)
 async def test_an_unchanged_route_is_repeated_as_a_heartbeat(instant, monkeypatch):
     monkeypatch.setattr(route_feed, "HEARTBEAT_MS_MIN", 100)
     assert (await (await watching(instant)).read()).heartbeat_ms == 100
+
+
+async def test_a_route_names_the_release_of_its_server(instant):
+    assert (await (await watching(instant)).read()).release == VERSION
 
 
 async def test_a_removed_node_sends_its_watchers_away(instant):
