@@ -3545,7 +3545,7 @@ type ResetGroupReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The log entry.
 	Reset_ *GroupReset `protobuf:"bytes,1,opt,name=reset,proto3" json:"reset,omitempty"`
-	// The plan for each queue; empty for a retry. [0 to 1,024 elements]
+	// The plan for each queue; empty for a retry, unless its range has left messages out. [0 to 1,024 elements]
 	Queues        []*QueueReset `protobuf:"bytes,2,rep,name=queues,proto3" json:"queues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
