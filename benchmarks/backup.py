@@ -4,8 +4,6 @@
 with the data, and 70% of the publish rate. Times include the start of each program.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -8,8 +8,6 @@ The three nodes are confined to three cores, or to all but one on a smaller mach
 predictions are scaled to those cores. A rate is valid only if the nodes were busy and other processes were not.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import json

@@ -3,8 +3,6 @@
 python -m benchmarks.first_transaction [POSTGRESQL_URL]
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import sqlite3
 import sys

@@ -6,8 +6,6 @@ Writes the samples (KEY-NODE.txt) and a flame graph of the first node (KEY.svg) 
 node briefly, so the rates are not comparable with those of `make bench`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

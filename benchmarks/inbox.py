@@ -4,8 +4,6 @@
 reconcile is 50,000 messages/s in memory that does not grow. Times include the start of each program.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

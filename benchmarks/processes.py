@@ -6,8 +6,6 @@ CPU time per transaction of all nodes and of the busiest one, and the rate at wh
 which estimates the rate on a machine with more cores.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

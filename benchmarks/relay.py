@@ -1,7 +1,5 @@
 """How fast, and in how much memory, `tallymq relay` drains a backlog: `python -m benchmarks.relay [ROWS]`."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Run each benchmark on three nodes, followed by the baseline with the same load."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Sample the resource use of processes, as reported by the operating system."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@
 check its row count, and have the same batch size and concurrency. The first tenth of the backlog is a warm-up.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

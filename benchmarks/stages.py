@@ -1,7 +1,5 @@
 """Classify sampled stacks by the stage of frame processing that they belong to."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence

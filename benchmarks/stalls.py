@@ -6,8 +6,6 @@ stack of long iterations. Prints the distribution and the longest iterations wit
 took more than 50 ms. The nodes use asyncio's slower default loop, because uvloop has no hook for this.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

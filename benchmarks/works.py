@@ -1,7 +1,5 @@
 """The benchmark workloads, one per row of the results table."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase

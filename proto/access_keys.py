@@ -1,7 +1,5 @@
 """Access keys. The client that asks for a key generates it and sends only the digest, so the secret never travels."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import secrets

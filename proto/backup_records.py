@@ -6,8 +6,6 @@ A chunk is a sequence of either pairs or bodies, so two of a kind can be concate
     body: index (u64) | term (u64) | start (u32) | length (u32) | bytes
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import NamedTuple

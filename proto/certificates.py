@@ -3,8 +3,6 @@
 It needs the `cryptography` package. Callers manage the keys; this module does no file I/O.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Reads a configuration: its TOML file, and its keys and values as people write them."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

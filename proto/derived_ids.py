@@ -4,8 +4,6 @@ A client without a library gets a *cause* with each message, as `group:id:repair
 position, and passes the result to the broker or the relay as `derived_from`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -7,8 +7,6 @@ A node still needs several shards, so that some can move. The broker cannot choo
 retry must reach the same shard. Keys fix their queues, so a new topic's queues are spread over the leaders instead.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Container, Sequence
 

@@ -1,7 +1,5 @@
 """The record headers that the SDK adds for its own use. Consumers do not see them as headers."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 

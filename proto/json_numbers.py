@@ -3,8 +3,6 @@
 Offsets, indexes, counts and times stay far below that, and ids are hexadecimal strings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 STRING_FORMS = {name: f"{name}_str" for name in ("fencing_token", "plain_bytes", "retention_bytes", "stored_bytes")}

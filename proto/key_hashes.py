@@ -1,7 +1,5 @@
 """Hashes of record keys, which choose a record's queue and identify its key on key-ordered topics."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A group's lag on one queue, as the server and the client compute it."""
 
-from __future__ import annotations
-
 from tallymq.proto import admin_pb2 as pb
 
 

@@ -1,7 +1,5 @@
 """What the command line and the server agree on when they set up a new node like its peers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Protocol

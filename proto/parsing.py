@@ -3,8 +3,6 @@
 docs/configuration.md lists the forms. This module needs only the standard library.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Mapping

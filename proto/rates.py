@@ -1,7 +1,5 @@
 """A group's rate limit, which the API gives per second and, if that is no whole number, also per hour."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 HOUR_S = 3_600

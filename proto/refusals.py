@@ -4,8 +4,6 @@ A code has the form `TMQ-<AREA>-<NNN>` and is stable: add rows at the end of the
 module uses only the standard library, so it is cheap to import.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Any, NamedTuple, Self
 

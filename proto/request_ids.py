@@ -1,7 +1,5 @@
 """What the client and the simple API must agree on for their request ids to deduplicate against each other."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 

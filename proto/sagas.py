@@ -3,8 +3,6 @@
 A command has the id in a header. A reply or a timer lacks it, but its key begins with a hash of the id.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from tallymq.proto.headers import header_of

@@ -1,7 +1,5 @@
 """Slices encoded batches at record boundaries, so that only visible records are served. A bit set is an integer."""
 
-from __future__ import annotations
-
 import google_crc32c
 
 

@@ -4,8 +4,6 @@ Each caller decides what a bare number counts, and which zone a time without one
 standard library.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo

@@ -1,7 +1,5 @@
 """Turns the bytes of a file or a request into text. TallyMQ reads only UTF-8, with or without a byte order mark."""
 
-from __future__ import annotations
-
 
 class NotUtf8(ValueError):
     """The message names the source and the line. It quotes none of the bytes, which may be a secret."""

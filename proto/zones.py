@@ -1,7 +1,5 @@
 """The rules about zones that the server's plans and the client's health checks share."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Set
 from typing import NamedTuple

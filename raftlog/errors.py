@@ -1,7 +1,5 @@
 """Errors of the replicated log. "Definite" means that the operation certainly did not take effect."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 

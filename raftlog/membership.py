@@ -15,8 +15,6 @@ A configuration is a log entry whose payload starts with `ff ff ff ff`, and take
 must leave a responsive quorum and one to five voters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum

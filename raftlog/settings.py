@@ -1,7 +1,5 @@
 """A node's identity, cluster and limits. They are validated once, before anything is opened."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

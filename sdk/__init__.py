@@ -20,8 +20,6 @@ The implementation:
     - `cli` is the command line. `_relay` and `_sink` implement its commands `relay` and `sink`.
 """
 
-from __future__ import annotations
-
 from tallymq._base.extensions import register as _register
 
 # Defined here because importing `typing` would take longer than the rest of this file.

@@ -13,8 +13,6 @@ TallyError
  +- DecodeError          a body cannot be decoded as requested
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tallymq.proto import messaging_pb2

@@ -1,7 +1,5 @@
 """Pull consumption: what `Tally.receive` and `AsyncTally.receive` return, and the messages that they yield."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

@@ -1,7 +1,5 @@
 """Continues a message's OpenTelemetry trace in a `receive()` loop. See docs/guides/opentelemetry.md."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 

@@ -1,7 +1,5 @@
 """The client's public value types: messages, receipts, decisions and options."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """The server program: `tallymqd`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Entry point of `tallymqd`. Handles signals during the imports, and explains a missing server dependency."""
 
-from __future__ import annotations
-
 import gc
 import platform
 import signal

@@ -5,8 +5,6 @@ supervisor. At shutdown it drains, reports that on standard output, and waits fo
 all nodes have drained. Exiting earlier could leave the others without a quorum for their requests in flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """The state machine's entry point: deterministically apply one Raft entry and return its results and effects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Each broker gets three runs: processes call `delay()` while no worker runs, a pr
 both work at once. The target for the last is 1.0 of Redis with `appendfsync always`, which also loses no task.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import sys

@@ -4,8 +4,6 @@ First, devices publish at QoS 1 in a closed loop; the target is 5,000 messages/s
 connect, each with a persistent session, a will and a subscription; the target is 10,000 in under 500 MB.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

@@ -6,8 +6,6 @@ light traffic: it stores messages that are synced one by one, trims as many old 
 to do. Segments are 64 times smaller than by default.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import secrets

@@ -5,8 +5,6 @@ to a bulk topic, whose producers ignore retry times. A critical message counts o
 second of being due. Finally all nodes are killed and restarted, and the acknowledged messages are looked up.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

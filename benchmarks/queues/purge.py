@@ -3,8 +3,6 @@
 `python -m benchmarks.queues.purge [MESSAGES] [--nodes 3] [--batch 100] [--delayed]`
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 `python -m benchmarks.queues.reset [MESSAGES] [--nodes 3] [--batch 1000]`; the target is under 2 s for 10 million.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from concurrent.futures import ThreadPoolExecutor

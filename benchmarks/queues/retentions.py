@@ -3,8 +3,6 @@
 The run is a scale model: an hour of retention is 10 s, and segments and flushes are 64 times smaller than by default.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from datetime import timedelta

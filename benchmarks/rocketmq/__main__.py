@@ -6,8 +6,6 @@ RocketMQ runs without the proxy, and three groups of push consumers then read wh
 RocketMQ listens on every interface, so the servers run in a network namespace that has only loopback.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import socket

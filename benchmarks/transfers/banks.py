@@ -1,7 +1,5 @@
 """The two databases, on one PostgreSQL server with fsync on."""
 
-from __future__ import annotations
-
 import subprocess
 
 import psycopg

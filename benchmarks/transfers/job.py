@@ -1,7 +1,5 @@
 """The descriptions of the work, as they are passed to the sender and the receiver."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import asdict, dataclass

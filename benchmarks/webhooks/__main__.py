@@ -4,8 +4,6 @@ It fills a topic on three nodes with JSON messages of 256 bytes. One webhook the
 receiver in this process, which verifies each signature. The rate counts distinct messages, from the first to the last.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """Writes the pages of the commands from the programs' own help, so that the two cannot differ."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import re

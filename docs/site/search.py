@@ -3,8 +3,6 @@
 The search by words is not enough: it splits `--dry-run`, and drops `--where` and `before` as common words.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

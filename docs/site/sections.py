@@ -1,7 +1,5 @@
 """A Sphinx extension that writes the text of each section of the manual, for static/ranking.js to search."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 The table is committed, so that the page is also complete for those who read it in the repository.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -5,8 +5,6 @@ sections become the navigation, and each module in the table of reference.md bec
 The pages of the commands exist only in the site, so only the site's cli.md links to them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

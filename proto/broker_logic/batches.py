@@ -4,8 +4,6 @@ The cost in Python must be per batch, not per record. The protobuf library parse
 as lists. Single records are inspected only if their size or a rare field makes a violation possible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import google_crc32c

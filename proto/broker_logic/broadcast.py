@@ -1,7 +1,5 @@
 """Broadcast reads: a consumer reads a topic by offset and carries its own position, so the broker stores nothing."""
 
-from __future__ import annotations
-
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Iterable, Iterator

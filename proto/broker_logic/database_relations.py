@@ -8,8 +8,6 @@ An id has up to three parts of 16 hexadecimal digits, which are hashes of:
    state none. An id without an instance matches every instance of its server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 

@@ -13,8 +13,6 @@ A database's arrival begins a *round*, in which all consumers are asked to ident
 both confirmed in one round run side by side. A server that has failed over confirms nothing, so nobody waits for it.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

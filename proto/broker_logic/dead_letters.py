@@ -3,8 +3,6 @@
 The caller walks the topic's queues a page at a time, and holds all the state of its walk in an opaque place.
 """
 
-from __future__ import annotations
-
 import secrets
 import struct
 from collections.abc import Callable, Iterator, Sequence

@@ -3,8 +3,6 @@
 The core validates them. Only lists above their limit are rejected here, because converting them would be expensive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tallymq.proto import frames_pb2, messaging_pb2

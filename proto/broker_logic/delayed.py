@@ -1,7 +1,5 @@
 """Listing and cancelling delayed messages: the paging and encoding that the server and `memory://` share."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 

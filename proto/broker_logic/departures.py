@@ -1,7 +1,5 @@
 """What a group gives up on a topic, and when it may neither leave nor be deleted. For the server and `memory://`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Converts the core's outcomes to replies of the Messaging service."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2

@@ -1,7 +1,5 @@
 """`Refused`, the exception that carries an entry of the error table, `tallymq.proto.refusals`, to a front."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tallymq.proto.refusals import Error, Refusal

@@ -1,7 +1,5 @@
 """Who set a group's filter, and which filter a consumer that states none inherits. For the server and `memory://`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.errors import Error, Refused

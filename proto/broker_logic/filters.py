@@ -1,7 +1,5 @@
 """Message filters: a list of tags and an SQL-92 condition. A message must match both."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from typing import NamedTuple

@@ -5,8 +5,6 @@ none, and a waiting one must have none. Only the exclusions are stored, in the g
 for the next call, from which a new leader learns who came first. The server and `memory://` share this logic.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import secrets

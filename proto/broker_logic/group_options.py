@@ -1,7 +1,5 @@
 """A group's options: their validation and protobuf encoding."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import asdict, replace

@@ -1,7 +1,5 @@
 """Group administration: the values, limits and protobuf encoding that the server and `memory://` share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import astuple, dataclass
 

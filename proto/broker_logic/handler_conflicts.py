@@ -3,8 +3,6 @@
 The server and `memory://` share this logic. `Handler` and `HandlerConflict` in messaging.proto state its rules.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass
 from itertools import combinations

@@ -1,7 +1,5 @@
 """A group's lag on a topic, and the estimate of its time to drain. The server and `memory://` share both."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The state machine knows a topic by the queue count that it was created with. A b
 has had, and is translated here, so a producer with an old route is never wrong and a retry is always the same frame.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The rate limits and pauses that operators set, as the server and `memory://` enforce them. No clock is read here."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 from tallymq.proto.broker_logic.errors import Error, Refused

@@ -1,7 +1,5 @@
 """The values that a front passes to the core, and those that it gets back."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

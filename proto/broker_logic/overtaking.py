@@ -17,8 +17,6 @@ Marking a dead letter when its key gets another message would cost every publish
 also miss topics without key order, whose keys the state machine never sees.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence

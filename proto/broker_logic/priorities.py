@@ -1,7 +1,5 @@
 """Chooses the priority that a group is served from next: the highest with messages, without starving the others."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from tallymq.proto.broker_logic.validation import RECORDS_MAX

@@ -1,7 +1,5 @@
 """PurgeTopic, for the server and `memory://`: one call counts or removes a bounded part of one queue."""
 
-from __future__ import annotations
-
 import struct
 from collections import Counter
 from collections.abc import Callable, Iterator

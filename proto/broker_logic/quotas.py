@@ -1,7 +1,5 @@
 """Tenants and quotas: their values, limits and protobuf encoding."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

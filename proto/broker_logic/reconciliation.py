@@ -1,7 +1,5 @@
 """ScanGroup and RedeliverMessages, for the server and `memory://`: what a client needs to check a group's inbox."""
 
-from __future__ import annotations
-
 import secrets
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence

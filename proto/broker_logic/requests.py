@@ -1,7 +1,5 @@
 """Request ids: their validation, and how long a topic remembers them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tallymq.proto.broker_logic.errors import Error, Refused

@@ -4,8 +4,6 @@ No valid name contains their suffixes, so no other client can prepare in one or 
 marker row for such a transaction, and roll it back.
 """
 
-from __future__ import annotations
-
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX, check_name
 

@@ -1,7 +1,5 @@
 """Resets of a group: the request, its validation, its commands and their protobuf encoding."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass

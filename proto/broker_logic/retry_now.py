@@ -1,7 +1,5 @@
 """RetryMessages, for the server and `memory://`: one call handles a bounded part of one queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """Where a record keeps RocketMQ's system properties, for the fronts, filters and searches that need them."""
 
-from __future__ import annotations
-
 from tallymq.proto.headers import header_of
 from tallymq.proto.messaging_pb2 import Record
 

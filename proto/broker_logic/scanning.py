@@ -3,8 +3,6 @@
 A scan is a generator that yields between small steps, so that the server can run it in time slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from msgspec.structs import asdict, replace

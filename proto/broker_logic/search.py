@@ -1,7 +1,5 @@
 """A bounded scan of a queue for messages with a key. The caller runs it step by step."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 

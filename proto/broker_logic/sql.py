@@ -4,8 +4,6 @@ The logic has three values. A test is unknown (None) if its header is missing, o
 test needs. A record matches only if the whole condition is true.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """When a group may start where another one stands, and what it gets. For the server and `memory://`."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass

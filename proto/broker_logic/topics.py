@@ -1,7 +1,5 @@
 """Topic administration: the values, limits and protobuf encoding that the server and `memory://` share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

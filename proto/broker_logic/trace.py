@@ -4,8 +4,6 @@ A message moves from in doubt to delayed, held and visible, and may outlive its 
 go in the same order, so a message that moves on meanwhile is seen twice rather than missed.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Iterator, Sequence

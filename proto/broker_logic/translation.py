@@ -1,7 +1,5 @@
 """Builds state machine commands from the API's values, and those values from the state machine's results."""
 
-from __future__ import annotations
-
 from tallymq.proto.broker_logic.model import Check, ConsumerOptions, Delivered, HalfFrame
 from tallymq.proto.slices import Sliced, are_consecutive, positions_of, visible
 from tallymq.txn.model.answers import HalfInfo

@@ -1,7 +1,5 @@
 """ListUnfinishedMessages, for the server and `memory://`: each shard fills a page, and the pages are merged."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Limits on names, numbers and lists, as documented in the proto files. Each check raises Refused or returns."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -8,8 +8,6 @@ It replaces pysyncobj's command queue.
 - A joined proposal has several commands, which share one entry and one waiter. Each counts against `COMMANDS_MAX`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -9,8 +9,6 @@ It replaces pysyncobj's apply step.
   disk is slow, so the overlay can grow large, and the cost of an operation must not grow with it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """A shard's time on one node: the timestamps of its entries, and any step that the log has yet to record."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from tallymq.raftlog.apply.replica import Replica

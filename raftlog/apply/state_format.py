@@ -29,8 +29,6 @@ A backup carries the format of the stores that it was taken from. A restore or r
 12; see `txn.epochs.begin`.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 

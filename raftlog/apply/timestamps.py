@@ -14,8 +14,6 @@
   slower or faster than the monotonic clock, under any leader. Lease durations change by at most that much.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 STRAY_MS_MAX = 500

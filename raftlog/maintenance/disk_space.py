@@ -10,8 +10,6 @@
   (`free_space_for_startup`).
 """
 
-from __future__ import annotations
-
 from tallymq.raftlog.errors import Accepts, DiskFull
 from tallymq.raftlog.raft.consensus import Space
 from tallymq.raftlog.settings import HostSettings

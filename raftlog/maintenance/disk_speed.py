@@ -7,8 +7,6 @@
   minute, so that a disk that is slow now and then is not given leaderships in between.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from itertools import islice

@@ -9,8 +9,6 @@
   replica than the one it was recorded for.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The progress of an erasure, as `node.eraser` reports it to the service."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

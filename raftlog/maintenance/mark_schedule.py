@@ -4,8 +4,6 @@ A scan reads the whole state, so it is spread over several compaction passes, wh
 cycle through the segments. Those with the largest entries go first, because they have the most to gain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Mapping
 from itertools import islice
 

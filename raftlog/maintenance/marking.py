@@ -9,8 +9,6 @@ The state counts references per entry, so only a scan of the whole state can tel
   reference that the scan does not know keeps its entry whole.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator, Mapping

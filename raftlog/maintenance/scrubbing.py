@@ -7,8 +7,6 @@
   duplicate report, or one delayed until the next pass, is harmless.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field

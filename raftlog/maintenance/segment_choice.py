@@ -3,8 +3,6 @@
 `share` is the largest live fraction at which copying is worthwhile, and `budget` the most bytes that may be copied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 

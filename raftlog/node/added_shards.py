@@ -6,8 +6,6 @@ node that was down writes the entry whenever it learns of the shard. Each voter 
 that has since lost its disk writes nothing and cannot vote a second time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tallymq.raftlog.membership import Place, decode_configuration, encode_configuration, initial_configuration

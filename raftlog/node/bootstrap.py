@@ -18,8 +18,6 @@ The bootstrap members must agree on each shard's first voters before they have s
 settings chooses them, so those settings never change. It ignores zones, which may be corrected later.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import Callable, Collection

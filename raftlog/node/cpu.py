@@ -1,7 +1,5 @@
 """Measures a thread's CPU load from the kernel's counts of run time and run-queue wait time."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -5,8 +5,6 @@
 - The watch has a timer of its own, because the node's other upkeep waits for the disk too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -6,8 +6,6 @@ its files with MQTT's retained messages and wills, which are the only bodies tha
 Nothing about an erasure is stored. A restarted node reports that it has done none, which is the safe answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """Opens exports of a node's shards for backups, and clears the tombstones that block an export."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

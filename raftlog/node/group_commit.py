@@ -18,8 +18,6 @@ Syncing on the event loop would save about 5% of the CPU for a lone message. But
 heartbeats, and the node could not transfer its leaderships.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

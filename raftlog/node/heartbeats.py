@@ -13,8 +13,6 @@ tells the follower that the leader is still there.
 Letting idle shards go quiet would save more, but needs a second failure detector.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError

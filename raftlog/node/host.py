@@ -5,8 +5,6 @@
 - A fault in one shard does not affect the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

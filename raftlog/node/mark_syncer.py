@@ -1,7 +1,5 @@
 """Syncs the log's high mark in a separate thread, so that no group commit has to wait for that sync."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -20,8 +20,6 @@
 An unknown node's claim cannot be verified, only its certificate. A node certificate carries `tallymq://CLUSTER/NODE`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence

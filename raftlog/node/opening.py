@@ -1,7 +1,5 @@
 """Opens and closes a node's data directory, store and log. These calls block, so run them in a thread."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 from contextlib import suppress

@@ -13,8 +13,6 @@ The functions are pure and stateless, so a new leader resumes from the shard's c
   remaining replicas must span as many zones as the desired replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple

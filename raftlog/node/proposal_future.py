@@ -1,7 +1,5 @@
 """The future of a proposal, with a synchronous completion callback for lower latency."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -9,8 +9,6 @@ share shards already. A node then exchanges entries with few peers, so that more
 commit. It is also less likely that two lost nodes have a shard in common.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from functools import partial

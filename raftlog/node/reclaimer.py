@@ -1,7 +1,5 @@
 """Schedules log space reclamation: rate-limited passes after store flushes, and their metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

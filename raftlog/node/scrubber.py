@@ -1,7 +1,5 @@
 """Schedules log scrubbing: repeated, rate-limited passes that read and verify the log in a worker thread."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """The service's interface to one shard: propose commands, read applied state, and change leadership or members."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import replace

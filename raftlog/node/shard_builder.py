@@ -1,7 +1,5 @@
 """Assembles each shard from its journal in the node's log, its replica, its Raft group and its handle."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Sequence

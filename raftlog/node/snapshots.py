@@ -4,8 +4,6 @@ Work runs for a few milliseconds at a time, however many shards are busy, and th
 comes from the store or the log, so it stops the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Background upkeep of a node: flushes the store and monitors free disk space."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """A worker thread that runs blocking, GIL-releasing calls one at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

@@ -8,8 +8,6 @@ The steps are ordered so that the storage opens after a crash at any point, and 
 4. The store's applied indexes follow, and the mark is cleared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Fills a new node's store and log with the shards of a backup. `epoch.begin_epoch` then makes them usable."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tallymq.proto.backup_records import decode_bodies, decode_pairs

@@ -1,7 +1,5 @@
 """Copies a replica from another survivor's data directory, as a snapshot and log replication would."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

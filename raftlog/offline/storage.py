@@ -1,7 +1,5 @@
 """Blocking writes to the log and the store of a stopped node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tallymq.raftlog.apply.replica import Replica

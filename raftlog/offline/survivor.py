@@ -1,7 +1,5 @@
 """Inspects what is left of a cluster that has lost a majority, and makes one node a cluster of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace

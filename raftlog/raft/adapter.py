@@ -12,8 +12,6 @@ The adapter subclasses `SyncObj` and patches nothing in pysyncobj's modules:
   caller supplies time and randomness.
 """
 
-from __future__ import annotations
-
 import hashlib
 import socket
 from collections.abc import Callable, Collection

@@ -32,8 +32,6 @@ reply to a node outside the configuration, and is addressed to the ID that an en
   notice is stale if this node has heard from a leader since.
 """
 
-from __future__ import annotations
-
 from tallymq.raftlog.membership import incarnation_of, node_of, split_address
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.journal import Journal

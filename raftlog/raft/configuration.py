@@ -8,8 +8,6 @@ stored with the log's base, or else the bootstrap configuration. The node finds 
 never takes an ID that its name had on an earlier disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

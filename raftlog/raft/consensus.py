@@ -3,8 +3,6 @@
 It hides `Raft`'s parts and everything that `Raft` inherits from pysyncobj.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
 

@@ -15,8 +15,6 @@ deferred follower looks like a follower on a slow link.
   which followers are faster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tallymq.raftlog.raft.journal import Journal

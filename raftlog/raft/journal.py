@@ -10,8 +10,6 @@
   lie beyond the end of the log.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

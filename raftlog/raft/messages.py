@@ -1,7 +1,5 @@
 """The messages that the members of a shard exchange. `raftlog.transport.codec` defines their wire format."""
 
-from __future__ import annotations
-
 import msgspec
 
 Payload = bytes | memoryview

@@ -8,8 +8,6 @@ confirm an index that a truncation has since removed. A held message is sent und
 the message was posted, because the requester expects that ID.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Protocol
 

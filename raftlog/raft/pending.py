@@ -1,7 +1,5 @@
 """Proposals that wait to be applied. Every caller is notified exactly once, whatever happens."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from enum import Enum

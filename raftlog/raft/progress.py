@@ -16,8 +16,6 @@ is sent next. `synced_index` is how far the follower has reported that matching 
 toward a commit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from dataclasses import dataclass

@@ -46,8 +46,6 @@ Commit and apply
 - An entry is marked applied before its caller is notified. An exception from the state machine stops the shard.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Sequence
 

@@ -9,8 +9,6 @@
 - A round has no timeout, so it must not wait for a removed member. A quorum of the current voters completes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 

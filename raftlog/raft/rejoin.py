@@ -38,8 +38,6 @@ A removed replica is deleted whole. Unused, it would keep its segments forever, 
 make the node forget a configuration and vote wrongly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from tallymq.raftlog.membership import node_of, split_address

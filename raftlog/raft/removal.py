@@ -4,8 +4,6 @@ A node is notified only once the entry that removed it is applied, and therefore
 `admission` has the rules for accepting a notice.
 """
 
-from __future__ import annotations
-
 from tallymq.raftlog.membership import address, incarnation_of, node_of
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.messages import RemovalNotice, RequestVote

@@ -19,8 +19,6 @@ A rejection skips the follower's whole conflicting term, instead of going back t
 index is only as recent as the last flush, and all later entries would be resent.
 """
 
-from __future__ import annotations
-
 import logging
 
 from tallymq.raftlog.errors import BodyDamaged

@@ -1,7 +1,5 @@
 """Settings, callbacks and the read-only view of Raft's state that its parts share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum

@@ -27,8 +27,6 @@ leaderships back and forth. Meanwhile the node keeps the shards that it leads, b
 failed attempt is retried only after a pause, because each attempt blocks writes.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

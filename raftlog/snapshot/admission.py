@@ -13,8 +13,6 @@ elsewhere. All shards share one log, so if it runs out of space no shard can wri
 The margin is 5% of the disk or 16 times the replica's estimated size, whichever is less.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Reassembles bodies from chunks on the receiver, and accepts each only after verifying its checksum."""
 
-from __future__ import annotations
-
 import google_crc32c
 import msgspec
 

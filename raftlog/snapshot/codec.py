@@ -6,8 +6,6 @@
 - Keys are state machine keys without the shard prefix, so a peer cannot address keys outside the state it sends.
 """
 
-from __future__ import annotations
-
 import struct
 
 import google_crc32c

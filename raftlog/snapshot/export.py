@@ -4,8 +4,6 @@ Unlike a follower, a backup gets no later entries, so it also needs the bodies t
 therefore pins the log's segments, and looks up locations in its own view of the store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Peer messages for snapshot transfer and body repair. `codec` defines their wire format."""
 
-from __future__ import annotations
-
 from tallymq.raftlog.apply.state_format import STATE_FORMAT
 from tallymq.raftlog.raft.messages import Struct
 

@@ -11,8 +11,6 @@
 - A receiver whose shard has stopped or whose log is full rejects the offer, because the sender retains segments for it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum
 

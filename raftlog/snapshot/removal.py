@@ -6,8 +6,6 @@
 - Its remaining keys in the store are deleted like a state replaced by a snapshot. A crash before that is harmless.
 """
 
-from __future__ import annotations
-
 import logging
 
 from tallymq.raftlog.snapshot.settings import Parts

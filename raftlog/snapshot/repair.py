@@ -12,8 +12,6 @@
   excess. If a peer timed out, all peers are asked once more.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from dataclasses import dataclass, field

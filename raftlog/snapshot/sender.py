@@ -14,8 +14,6 @@
   disk fills up, because after a snapshot a follower lacks what was logged during the transfer.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Snapshot limits, and the interfaces that snapshots need from the rest of the node."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

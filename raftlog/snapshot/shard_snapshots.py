@@ -14,8 +14,6 @@ message, `tick` by `next_deadline_ms`, and `synced` after the log's `note_synced
 - `codec` defines the wire format.
 """
 
-from __future__ import annotations
-
 from tallymq.raftlog.snapshot.messages import BodyReply, BodyRequest, Chunk, Ending, Envelope, Offer
 from tallymq.raftlog.snapshot.receiver import Phase, Receiver
 from tallymq.raftlog.snapshot.removal import Removal

@@ -11,8 +11,6 @@ an index is the same on every node, so a receiver can resume with any sender.
   as the receiver counts toward the quorum.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from itertools import islice

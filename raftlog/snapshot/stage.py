@@ -4,8 +4,6 @@ The store recovers to a prefix of its writes, so the record never claims a pair 
 data that no record describes, and the remains of a replaced state.
 """
 
-from __future__ import annotations
-
 import struct
 
 import msgspec

@@ -7,8 +7,6 @@ whatever that covers.
 - Only a range found empty in the same step is deleted, so nothing can have been written to it since.
 """
 
-from __future__ import annotations
-
 from tallymq.raftlog.errors import TooManyTombstones
 from tallymq.raftlog.storage.store import Store
 

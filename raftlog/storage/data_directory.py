@@ -9,8 +9,6 @@ log/           the log segments and their high mark
 state/         the store
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """The log's disk interface, a flat directory of files, and its implementation. The simulator has its own."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

@@ -8,8 +8,6 @@ keys that are scanned across sections (`keys.section_end` of the state machine),
 section stays cached. Otherwise each write to one section would force a rescan of the others' tombstones.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 

@@ -1,7 +1,5 @@
 """`epoch.json`: the cluster epoch that a data directory belongs to. Without the file, the epoch is 0."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

@@ -3,8 +3,6 @@
 Numbers are big-endian, so keys sort numerically.
 """
 
-from __future__ import annotations
-
 import struct
 
 _SHARD_GENERATION = struct.Struct(">HI")

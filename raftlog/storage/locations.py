@@ -1,7 +1,5 @@
 """The location of an entry's bytes in the log, as stored under `location_key`."""
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

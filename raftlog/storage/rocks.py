@@ -7,8 +7,6 @@ RocksDB stalls if it has no space to compact, and then nothing could be trimmed 
 sized so that the largest compaction fits into half of the default `free_bytes_min`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path

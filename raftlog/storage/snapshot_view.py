@@ -1,7 +1,5 @@
 """A shard's state in a snapshot of the store."""
 
-from __future__ import annotations
-
 from tallymq.raftlog.storage.keys import state_key, state_range_end
 from tallymq.raftlog.storage.store import StoreReader
 

@@ -7,8 +7,6 @@ One process uses a directory at a time, so two starts share a number only if the
 counts independently and may soon have the higher number, so it is the run IDs that tell the two apart.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The store interface: a sorted map of bytes, written in batches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """File system calls that differ between Linux and macOS. Each function raises OSError as the system does."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

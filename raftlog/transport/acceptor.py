@@ -5,8 +5,6 @@ that, the oldest handshake of the host with the most is dropped, so a flood from
 legitimate handshake takes milliseconds and is rarely the oldest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

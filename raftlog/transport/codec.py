@@ -7,8 +7,6 @@ Both use the layout `header length (u32, little-endian) | protobuf header | raw 
 - Bodies and payloads are not copied: encoders return a list of buffers to be written in order.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """One connection to a peer: an exchange of hellos, then frames. An oversized or malformed frame closes it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

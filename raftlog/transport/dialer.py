@@ -3,8 +3,6 @@
 A peer may have several addresses, most likely first. When one fails, the next is tried.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

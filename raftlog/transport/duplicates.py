@@ -10,8 +10,6 @@ Each start of a directory has a sequence number and a random run ID. A hello car
 - A directory other than the one recorded in the log is rejected elsewhere, by `node.members`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from tallymq.raftlog.transport.handshake import DuplicateDirectory, Greeting, HelloRefused

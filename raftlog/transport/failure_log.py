@@ -1,7 +1,5 @@
 """Rate-limited logging of connection failures: a new reason is logged at once, a repeated one once a minute."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 A frame is `u32 payload length, u8 kind, u16 shard` (little-endian), followed by the payload.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Iterable, Sequence

@@ -8,8 +8,6 @@
 - A cluster node that is not yet a peer is accepted if it was added after the last known configuration (`Roster`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """Mutual TLS between nodes. Both ends present a certificate signed by the cluster's CA."""
 
-from __future__ import annotations
-
 import datetime as dt
 import ssl
 from typing import Any

@@ -1,7 +1,5 @@
 """Access to message bodies outside Raft: copies of an entry's bytes, and incremental reads."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Protocol
 

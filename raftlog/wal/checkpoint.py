@@ -8,8 +8,6 @@ The prefix holds because RocksDB has one column family and no write-ahead log. T
 therefore be those whose writes the store has already accepted.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping

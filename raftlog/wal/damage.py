@@ -9,8 +9,6 @@
 - After damage, a record is accepted if it verifies at its offset in this file and belongs to the expected group commit.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 

@@ -9,8 +9,6 @@ can be elected, and `tallymqd recover` needs the entries.
   is applied, which is before their segments can be deleted.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -7,8 +7,6 @@
   location of every body that was in the segment. No checkpoint says so while the segment is pinned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """An index of where group commits start, from which a checkpoint takes its recovery start point."""
 
-from __future__ import annotations
-
 from array import array
 
 import msgspec

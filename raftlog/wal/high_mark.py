@@ -18,8 +18,6 @@ After a crash, even a cut that seems to take only preallocated space resets the 
 so zeros before the cut could be lost records, and the cut proves that the disk has lost something that it had synced.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

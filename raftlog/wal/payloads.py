@@ -1,7 +1,5 @@
 """Payloads of the log's own records: segment, group commit, base and loss."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from typing import NamedTuple

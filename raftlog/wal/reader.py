@@ -6,8 +6,6 @@ is damaged. A block that returns an I/O error is damage too, wherever it lies, b
 and not an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -35,8 +35,6 @@ The payloads by kind, where the *synced mark* is the number of the latest group 
 Fields may be appended to kinds 1 and 2.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from enum import IntEnum

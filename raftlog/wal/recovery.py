@@ -6,8 +6,6 @@ The valid records that are kept beyond the synced mark are rewritten, because af
 their pages as clean although they never reached the disk.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import struct

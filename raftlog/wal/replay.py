@@ -6,8 +6,6 @@
   discards everything before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown, LogDamaged

@@ -9,8 +9,6 @@ lag far behind the end of the log.
   original.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A file is named `log-<number>-<salt>.segment`, each part 16 hexadecimal digits. 
 from the gaps that the checkpoint lists. The salt is drawn at random for each segment.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Iterator

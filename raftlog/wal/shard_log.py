@@ -4,8 +4,6 @@ Unapplied and recently applied entries are indexed in arrays at about 50 bytes e
 stays small. Payloads are cached only for entries appended since startup, and only until they are applied.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Mapping
 from dataclasses import dataclass

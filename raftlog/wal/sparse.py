@@ -9,8 +9,6 @@ bytes are little-endian:
 The table has its own checksum, so that a reader of one batch never mistakes damage for a removal.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 

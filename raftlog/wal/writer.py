@@ -6,8 +6,6 @@
   aligned copies and would block the writer.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Finds a line of the application, and logs a text about it once, however often that line runs."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import traceback

@@ -4,8 +4,6 @@ Calling an async function or a generator function runs none of its body. A decor
 that a call returns is checked as well as the function.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

@@ -3,8 +3,6 @@
 freezegun makes `time.monotonic` return the frozen date. A timer that was set from it would be decades away afterwards.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Compression of message bodies. The libraries are imported on first use."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from tallymq._base.optional import load

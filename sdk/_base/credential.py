@@ -1,7 +1,5 @@
 """Where a client's access key or JWT comes from: a value, a file or a function. No error or repr shows it."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

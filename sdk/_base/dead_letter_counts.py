@@ -1,7 +1,5 @@
 """Sums dead letters by group, for a node's report and for health."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass

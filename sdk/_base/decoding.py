@@ -4,8 +4,6 @@ Both libraries quote the input in their errors. Errors end up in logs and dead l
 from the type are passed on.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re

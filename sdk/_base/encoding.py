@@ -1,7 +1,5 @@
 """Encodes message bodies: bytes as they are, strings as UTF-8, everything else as JSON."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

@@ -6,8 +6,6 @@ name when it first meets a `memory://` address or an ORM's object. The module is
 Importing `tallymq` imports this module, so it must import nothing slow.
 """
 
-from __future__ import annotations
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any

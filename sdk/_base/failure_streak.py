@@ -1,7 +1,5 @@
 """Tells health of a background loop that keeps failing."""
 
-from __future__ import annotations
-
 import math
 
 from tallymq._base.clock import monotonic

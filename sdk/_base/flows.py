@@ -6,8 +6,6 @@ yielded value back. So `rows = yield adapter.execute(...)` works with both kinds
 `Request`, which the runner passes to its `serve` function.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Generator
 from typing import Any, cast

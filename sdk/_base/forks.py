@@ -1,7 +1,5 @@
 """Tells the client's parts that the process has forked, even if the fork ran none of Python's hooks, as in uWSGI."""
 
-from __future__ import annotations
-
 import os
 import threading
 import weakref

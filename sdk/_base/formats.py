@@ -1,7 +1,5 @@
 """Formats times, durations, sizes and untrusted text for the CLI, the console and the health checks."""
 
-from __future__ import annotations
-
 import re
 
 from tallymq.types import utc_time

@@ -5,8 +5,6 @@ But asyncio records the running loop per OS thread: every other greenlet would a
 would refuse its queries. This loop is marked as running only while its own greenlet runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable

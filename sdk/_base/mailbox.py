@@ -19,8 +19,6 @@ These choices forgo further savings:
   database, and COMMIT must not be sent before that is known.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

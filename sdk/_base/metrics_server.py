@@ -1,7 +1,5 @@
 """Serves /metrics and /health for a command that keeps running. The client has no Prometheus or HTTP library."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

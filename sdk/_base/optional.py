@@ -1,7 +1,5 @@
 """Imports a library on first use, and explains what to do if it is missing or broken."""
 
-from __future__ import annotations
-
 import importlib
 from typing import Any
 

@@ -8,8 +8,6 @@ In other processes, and without `defer_sigterm`, nothing here has an effect. Thi
 already loaded, because its own import cannot be protected.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -4,8 +4,6 @@ Any record that the broker would reject is rejected here, with the same error, s
 fail a frame that it shares with others.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import time

@@ -4,8 +4,6 @@ The trace context is stored in the record's headers, so it stays with the messag
 a delay, redelivery and a redrive. A flow is a generator that others resume, so its span is never made current.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """asyncio helpers: an optional awaitable, and cancelling application code that may swallow a cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Collection, Coroutine, Generator, Iterable
 from typing import Any

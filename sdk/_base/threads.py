@@ -1,7 +1,5 @@
 """A pool of daemon threads for blocking work: handlers, checks and database drivers."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import sys

@@ -1,7 +1,5 @@
 """The client's `Time` arguments."""
 
-from __future__ import annotations
-
 import time
 from datetime import datetime, timedelta
 

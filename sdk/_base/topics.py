@@ -1,7 +1,5 @@
 """Validates the options of a new topic."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from tallymq._base.records import check_name

@@ -3,8 +3,6 @@
 This module never imports OpenTelemetry by itself: a program that has not imported it cannot have set a provider.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import os

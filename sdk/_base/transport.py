@@ -3,8 +3,6 @@
 The rest of the client reads the properties of a `Transport`, and never looks at the URL's scheme.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

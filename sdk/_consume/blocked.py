@@ -4,8 +4,6 @@ A blocked message is postponed, so it uses no attempt and is no longer a suspect
 short once a message is known to be blocked, and rarer the longer the block lasts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """A broadcast consumer's buffer. It reads by cursor, so there is no group, no lease and no outcome to report."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

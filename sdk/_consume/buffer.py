@@ -3,8 +3,6 @@
 Handlers (`consumer`) and the program's own loop (`puller`) take their messages from such a buffer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

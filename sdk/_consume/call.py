@@ -1,7 +1,5 @@
 """The state and the clock of one call of a handler."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Sequence

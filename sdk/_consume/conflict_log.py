@@ -1,7 +1,5 @@
 """Logs that a consumer shares its group with a different handler."""
 
-from __future__ import annotations
-
 import logging
 
 from tallymq.proto.messaging_pb2 import HandlerConflict

@@ -1,7 +1,5 @@
 """One consumer: hands the messages in its buffer to its workers, and settles them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Flow control of a consumer: how many messages it asks each node for."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

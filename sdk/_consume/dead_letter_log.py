@@ -1,7 +1,5 @@
 """Logs a consumer's dead letters as errors, which is the level that error trackers report."""
 
-from __future__ import annotations
-
 import logging
 import math
 

@@ -1,7 +1,5 @@
 """Failed keys per lease. Later messages of a failed key must be skipped; the server delivers them again."""
 
-from __future__ import annotations
-
 from tallymq._consume.leases import Leased
 
 

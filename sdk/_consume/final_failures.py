@@ -1,7 +1,5 @@
 """Tells a consumer's interceptor of a `Decline`, and of a message that is about to become a dead letter."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 

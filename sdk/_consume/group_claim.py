@@ -5,8 +5,6 @@ So a consumer begins if the broker or the database cannot answer, but asks again
 An error leaves the last reply in force.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ messages would not. PostgreSQL takes a second to notice. Groups therefore run in
 of their rows, and after a conflict they run one at a time for a while.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Registers a consumer with its group before it receives: the filter, the retry policy and the starting position."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A name must be the same in every process of one program, however and wherever th
 and none of the values that a handler was configured with, which may also be secret.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import os

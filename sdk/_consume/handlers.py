@@ -1,7 +1,5 @@
 """Calls a consumer's handler: a blocking one in its worker's thread, an async one on the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

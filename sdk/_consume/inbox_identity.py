@@ -1,7 +1,5 @@
 """Identifies the database of an inbox, for the `group_claim` of each consumer that uses it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

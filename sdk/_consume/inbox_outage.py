@@ -8,8 +8,6 @@ then on each lost connection uses an attempt.
 A worker that gets no connection gives its messages up, since another worker may have one, and waits without them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

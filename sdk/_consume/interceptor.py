@@ -4,8 +4,6 @@ A handler that raises has its transaction rolled back. The failure is then recor
 the message is handled again as a `Failed`. So a handler needs no savepoint, and the inbox protects both transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Protocol

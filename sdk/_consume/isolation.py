@@ -7,8 +7,6 @@ The other consumers' ordinary messages go on meanwhile. If one of those kills th
 the suspect loses that attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 

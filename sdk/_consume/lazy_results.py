@@ -1,7 +1,5 @@
 """Fails a handler that has returned its verdict or its work. `callables` deals with coroutines and generators."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from contextlib import AsyncContextDecorator, ContextDecorator

@@ -1,7 +1,5 @@
 """Acknowledgements, nacks, releases and extensions: batched per shard and retried until its leader takes them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Finds out why a consumer lost leases, and logs each cause once instead of once per message."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

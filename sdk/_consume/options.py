@@ -4,8 +4,6 @@ A new option needs a field in `SubscribeOptions`, a parameter here and a field i
 Django's `consumer`, then have it.
 """
 
-from __future__ import annotations
-
 from tallymq._base import times
 from tallymq._base.records import check_name
 from tallymq._base.settings import check_seconds

@@ -3,8 +3,6 @@
 A pool serves its waiters in order, so the many workers of a slow topic would stand before the one of a quick topic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter, deque

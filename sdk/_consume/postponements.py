@@ -1,7 +1,5 @@
 """Groups the postponements that are due at nearly the same time, so that they share one call."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

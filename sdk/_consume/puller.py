@@ -1,7 +1,5 @@
 """The engine's side of `receive()`: hands messages from a buffer to the program, one for each request."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

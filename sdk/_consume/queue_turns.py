@@ -4,8 +4,6 @@ Such a consumer handles what arrives first, and releases the rest. The nearest n
 the queues of the other nodes would wait for as long as it has a backlog.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Delivered messages, as handlers see them and as the consumer tracks them."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Recognizes runs: the messages of one key that share a lease on a key-ordered topic."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import NamedTuple

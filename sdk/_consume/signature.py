@@ -1,7 +1,5 @@
 """Reads from a handler's signature what it takes: the message or a model of its body, and a database connection."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import inspect

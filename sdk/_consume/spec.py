@@ -1,7 +1,5 @@
 """What a consumer was registered with, and what follows from those options."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal, Protocol

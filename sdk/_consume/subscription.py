@@ -1,7 +1,5 @@
 """A consumer's Subscribe streams, one to each node. They follow the topic if it is deleted and created again."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

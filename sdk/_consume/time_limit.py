@@ -1,7 +1,5 @@
 """What a worker needs to leave a call behind that has exceeded `handler_timeout_s`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

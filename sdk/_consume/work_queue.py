@@ -1,7 +1,5 @@
 """A consumer's queue of messages that wait for a worker, optionally serialized by key."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Container, Sequence

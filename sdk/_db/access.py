@@ -1,7 +1,5 @@
 """Access to a database for maintenance, such as pruning: outside the application's pool, with explained errors."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

@@ -1,7 +1,5 @@
 """The database adapter interface, the lookup of adapters, and how SQL steps run on one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Runs the client's own database work, such as checks and cleanup, on separate connections that may hang."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -7,8 +7,6 @@ connection. So the client leaves the application's setting alone, and syncs thos
 A program that has chosen `synchronous = OFF` gets no sync.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Generator

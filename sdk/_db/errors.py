@@ -1,7 +1,5 @@
 """Classifies database errors by their codes, whichever driver raised them and whichever library wrapped them."""
 
-from __future__ import annotations
-
 _CONFLICTS = {"40001", "40P01", 1020, 1213}
 """PostgreSQL's serialization failure and deadlock; MariaDB's snapshot conflict and MySQL's deadlock."""
 _MYSQL_NOT_COMMITTED = {1062, 1205, 1213}

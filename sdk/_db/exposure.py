@@ -4,8 +4,6 @@ A row in those tables is a message, or decides about one. Grants to other roles 
 operator knows which roles are the application's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from dataclasses import dataclass
 from itertools import groupby

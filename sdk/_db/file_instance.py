@@ -1,7 +1,5 @@
 """Tells an SQLite file from another that has the same path and inode, as the first files of two new volumes have."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

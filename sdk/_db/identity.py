@@ -1,7 +1,5 @@
 """Tells whether two connections lead to the same tables on the same server, however they were configured."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Generator

@@ -4,8 +4,6 @@ Partitioning by time adds a column to the primary key, and a restore may not hav
 then refuse our inserts, which name the key. MySQL has no such clause, and would insert every duplicate.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from tallymq._db.steps import Plain, Statement, number, text

@@ -3,8 +3,6 @@
 The client never takes such work over, because the other group may be a second service that is only down.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """The SQL lexer: it tells the comments, strings and quoted names of each dialect from the code between them."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterator

@@ -19,8 +19,6 @@ If the rows do not prove that this server is the successor, the check leaves the
 stamp as *foreign*. An operator may then *adopt* the stamp, which lets checks in this database decide its transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Creates the client's missing tables and indexes, safely from several processes at once."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """Translates the options of a MySQL URL to PyMySQL's arguments, and those to mysqlclient's."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -4,8 +4,6 @@ An adapter calls `require` when it is imported, so a driver version that these f
 before any transaction begins.
 """
 
-from __future__ import annotations
-
 import contextlib
 import pkgutil
 import re

@@ -1,7 +1,5 @@
 """Translates the options of a PostgreSQL URL to libpq's names, and then to what each driver takes."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ same name as another program's statement. PgBouncer is detected by the backend p
 which differs from the real one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 

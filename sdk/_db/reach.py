@@ -4,8 +4,6 @@ A read that finds nothing does not prove that there are no rows: the server may 
 row-level security may hide them.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Generator, Sequence

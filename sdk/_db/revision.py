@@ -1,7 +1,5 @@
 """Generates an Alembic revision that creates the client's tables."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -7,8 +7,6 @@ timeline, and its statistics reset time, which changes after a crash. "Aborted" 
 survives keeps its id. "Committed" is trusted only if all three are unchanged.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Generator, Mapping
 

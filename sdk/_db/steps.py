@@ -1,7 +1,5 @@
 """Database operations as generators of statements ("steps"), shared by blocking and async adapters."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Generator, Sequence

@@ -1,7 +1,5 @@
 """Checks at startup that the client's tables exist and that it has the rights that it needs."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable

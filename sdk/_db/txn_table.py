@@ -10,8 +10,6 @@ then a locking SELECT, and no answer before COMMIT has returned. A lock timeout,
 UNKNOWN. The isolation level matters on MySQL, where REPEATABLE READ sees an old snapshot.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Generator, Sequence

@@ -3,8 +3,6 @@
 Options that only tune another tool are dropped. Any other unknown option is an error, since it may ask for TLS.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Parses database URLs as other tools write them. No error quotes a part of a URL that may be its password."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from urllib.parse import quote, unquote, unquote_plus, urlencode

@@ -1,7 +1,5 @@
 """Tells a table without rows from one whose rows a missing grant or row-level security hides."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Literal
 

@@ -10,8 +10,6 @@ statements keep the limit that they had.
   the rows with NOWAIT, which only a SELECT can have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import ContextVar

@@ -12,8 +12,6 @@ that no inbox would recognize. In that case the incoming message is *held*: noth
 letter. With `reconcile --skip-held`, the handler commits and the outgoing message is left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

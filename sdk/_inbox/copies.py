@@ -1,7 +1,5 @@
 """The inbox rows of a message, by which a later copy is recognized and compared with it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import NamedTuple

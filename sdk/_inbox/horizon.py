@@ -4,8 +4,6 @@ A queue's horizon is the time before which inbox rows may have been deleted. For
 missing row does not prove that the message is new.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Generator, Sequence
 from datetime import datetime

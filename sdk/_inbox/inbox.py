@@ -4,8 +4,6 @@ The handler's effect and the inbox row that proves it commit together, so a seco
 messages that the handler publishes on its connection commit with them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -4,8 +4,6 @@ The settings are local to the transaction, and a stricter value of the server st
 the handler: a live machine answers keepalives however long its handler takes.
 """
 
-from __future__ import annotations
-
 import logging
 
 from tallymq._db import errors

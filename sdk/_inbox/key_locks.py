@@ -1,7 +1,5 @@
 """A worker's use of the key locks: one row per key, with the highest fencing token that was committed for the key."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 
 from tallymq._db.steps import Plain, Rows, Statement, now_ms

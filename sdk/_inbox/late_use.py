@@ -9,8 +9,6 @@ the handler, so it is protected in three periods:
   leftover thread looks like the pool's next user. So does a leftover task after a success.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """A statement that may wait for a row's lock, with what `_inbox.bound` must know to limit that wait."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 

@@ -1,7 +1,5 @@
 """Recognizes a worker's connection to a server that is no longer the primary, as after a failover."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from tallymq._base.flows import Flow

@@ -4,8 +4,6 @@ Inserting a message's row *records* the message. The row commits if and only if 
 table's primary key lets only one transaction of the group commit it. So the message takes effect once.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Generator, Sequence

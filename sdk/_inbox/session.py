@@ -1,7 +1,5 @@
 """What a handler's transaction must know of its database session, and how it asks without a round trip."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 
 from tallymq._db.steps import Plain, Rows, Statement, text

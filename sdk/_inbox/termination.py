@@ -4,8 +4,6 @@ Most drivers do not let a second thread touch a connection, but a server lets a 
 ids are reused, so the database must first confirm that the handler's transaction is still open.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from functools import partial
 

@@ -7,8 +7,6 @@ On PostgreSQL a handler may have set a role or a search path under which the tab
 before the handler until it has seen a handler leave both alone, and for good once it has seen one change either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 
 from tallymq._db.steps import Rows, Statement, number, text

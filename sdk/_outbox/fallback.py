@@ -13,8 +13,6 @@ That query cannot use the application's transaction: on MySQL, a plain read woul
 read would take gap locks and deadlock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """One outbox shipper's side of the lease: its states, and the transitions between them. `leases` has the SQL."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -18,8 +18,6 @@ Clocks decide only when another shipper tries to take over.
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -5,8 +5,6 @@ their markers and each row's transaction id in one database transaction, and the
 its id is therefore committed in the database, and perhaps in the broker. It must be settled, and never published again.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

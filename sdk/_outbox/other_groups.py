@@ -1,7 +1,5 @@
 """Finds the outbox rows and the kept rows that wait for the shipper of another producer group."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 from tallymq._db.left_behind import GROUPS_MAX, Work

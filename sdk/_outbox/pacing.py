@@ -1,7 +1,5 @@
 """Decides how long the outbox shipper lets rows accumulate before its next round."""
 
-from __future__ import annotations
-
 import math
 
 PAUSE_S_MAX = 0.1

@@ -10,8 +10,6 @@ statement must confirm that the pages hold all earlier rows of a key. Otherwise 
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Generator, Sequence
 from typing import Any, NamedTuple

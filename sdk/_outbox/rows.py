@@ -6,8 +6,6 @@ Invariants:
         it, from any producer group of this database.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Generator, Iterator, Sequence
 from dataclasses import dataclass

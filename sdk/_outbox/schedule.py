@@ -8,8 +8,6 @@ A commit wakes only the shipper of its own process. NOTIFY would wake the others
 commits that use NOTIFY. So the shipper lingers for 250 ms instead, and polls every 10 to 40 ms.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -6,8 +6,6 @@ A shipper has three states at any time, each with its invariants: its `Phase`, i
 and between two rounds its `Pause` (see `schedule`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

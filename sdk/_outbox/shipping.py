@@ -13,8 +13,6 @@ A takeover needs the leader of shard 0 and the grant for the topic, without whic
 row by its id and a hash, because a database may use an id again after a failover.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

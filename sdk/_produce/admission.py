@@ -1,7 +1,5 @@
 """Keeps the messages of a key in call order while they wait for a route or for space in the send buffer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterator

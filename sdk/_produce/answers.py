@@ -1,7 +1,5 @@
 """Resolves the future of each item in a frame from the frame's reply."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

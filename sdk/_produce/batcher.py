@@ -10,8 +10,6 @@ The broker stores frames in the order in which they arrive, and any frame may be
 order of a key depends on this invariant: at most one frame in flight holds messages of that key.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ answered for a while, or when a publish has run out of time and no other has suc
 neither: the other nodes answer, and it ends before the timeout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

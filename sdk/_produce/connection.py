@@ -6,8 +6,6 @@ or a proxy limits the stream's size. nginx applies its limit to the sum of a str
 The link begins on gRPC, and replaces that stream by one on the light transport if the node offers it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

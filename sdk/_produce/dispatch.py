@@ -1,7 +1,5 @@
 """Routes frames to their shard leaders, and retries the same bytes until a reply or the deadline."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from functools import partial

@@ -4,8 +4,6 @@ Each message or decision becomes an item in a batch accumulator. Accumulators cu
 frame to its shard leader until it is answered or times out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import secrets

@@ -1,7 +1,5 @@
 """Chooses the queues of messages that have no key."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 

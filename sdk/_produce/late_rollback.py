@@ -4,8 +4,6 @@ A test's fixtures often close the application first, and then roll its transacti
 could decide those half messages afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -4,8 +4,6 @@ A decision lingers only if the previous decision on its shard was still unanswer
 idle client, or one that waits for each message to arrive, therefore sends every decision at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

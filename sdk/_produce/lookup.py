@@ -1,7 +1,5 @@
 """Asks the broker about one transaction."""
 
-from __future__ import annotations
-
 from tallymq._base.records import message_id_bytes
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN

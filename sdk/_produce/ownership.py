@@ -1,7 +1,5 @@
 """Tracks the half messages that this process will decide explicitly, so that no check decides them first."""
 
-from __future__ import annotations
-
 import weakref
 
 

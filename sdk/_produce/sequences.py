@@ -4,8 +4,6 @@ The sequence numbers are part of the producer's message ids. A consumer that cou
 frames under those identities before the producer does.
 """
 
-from __future__ import annotations
-
 import secrets
 from hashlib import blake2b
 

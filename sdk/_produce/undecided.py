@@ -1,7 +1,5 @@
 """The half messages whose database transactions have ended, until the broker is known to have their decisions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -7,8 +7,6 @@ kept for as long as inbox rows are. Another cluster would not know the marker ei
 that it serves the database, by knowing a recent marker.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import AsyncIterator, Generator
 from contextlib import suppress

@@ -4,8 +4,6 @@ The horizon is committed first, and consumers check it (`tallymq._inbox.horizon`
 two pruners overlap, or the group is reset meanwhile. The lease only saves work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

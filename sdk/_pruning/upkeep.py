@@ -1,7 +1,5 @@
 """A client's background work on its consumers' inboxes: pruning them, or else a warning about a very large one."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Generator

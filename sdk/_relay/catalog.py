@@ -1,7 +1,5 @@
 """Asks the database about a source table's columns."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """The database that a relay command is given: its URL, whose password is never shown, and single queries."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Turns the values of a source row into a message, or says why that is impossible."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

@@ -2,8 +2,6 @@
 
 # ruff: noqa: S608 - the SQL holds only a TableLayout's fragments and "?"
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Generator, Sequence
 from dataclasses import replace

@@ -11,8 +11,6 @@ epoch. So restored rows keep their ids, whatever the database is called now, and
 the database produces.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The intake: the loop that polls a source table and moves its rows into the outbox, for the outbox shipper."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Matches a table's description with its real columns, and gives the SQL expression for each part of a message."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

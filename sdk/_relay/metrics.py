@@ -1,7 +1,5 @@
 """Counts the backlog, and renders it as metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

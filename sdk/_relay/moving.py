@@ -15,8 +15,6 @@ Invariants:
 
 # ruff: noqa: S608 - the SQL holds only a TableLayout's fragments and "?"
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -6,8 +6,6 @@ pieces that fit the column. So they need no migration.
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"
 
-from __future__ import annotations
-
 import json
 from collections.abc import Generator, Iterable
 from dataclasses import asdict, dataclass

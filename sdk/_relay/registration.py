@@ -1,7 +1,5 @@
 """Registers a source table before its rows are moved, and sets aside restored rows that could take effect twice."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Generator, Sequence

@@ -6,8 +6,6 @@ The original database may have sent the rows that wait in a backup. That is harm
 
 # ruff: noqa: S608 - the SQL holds only a TableLayout's fragments and "?"
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from dataclasses import dataclass, replace
 from itertools import combinations

@@ -1,7 +1,5 @@
 """Assembles and runs the relay: a client with its outbox shipper, the intake that feeds it, and the metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -2,8 +2,6 @@
 
 # ruff: noqa: S608 - the SQL holds only a TableLayout's fragments and "?"
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from tallymq._db.steps import Plain, Statement

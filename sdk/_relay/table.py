@@ -1,7 +1,5 @@
 """The user's description of a source table: its name, and which column holds which part of a message."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads a database's URL from a file again for each new connection, so that a rotated password needs no restart."""
 
-from __future__ import annotations
-
 import copy
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Repeats a client's start in the background: with `fail_fast=False`, or while a consumer must wait for a check."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """The databases of a client: its checker and inbox, and the transactions that its messages join."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import replace

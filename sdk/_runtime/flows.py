@@ -4,8 +4,6 @@ The engine is the part of the client that talks to the nodes, and it runs on one
 `EngineCall` for each step that must run on that loop. `_base.flows` explains how flows are run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Awaitable, Callable

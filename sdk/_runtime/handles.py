@@ -1,7 +1,5 @@
 """The parts of transactions and half messages that the blocking and async clients share."""
 
-from __future__ import annotations
-
 import os
 from typing import Unpack
 

@@ -1,7 +1,5 @@
 """A client's health as a whole, and the pages that show it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Runs a Tally's event loop on a background thread, and handles fork and exit."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib

@@ -3,8 +3,6 @@
 `publish(topic, body)` is easily written by mistake for `publish(db, topic, body)`, which waits for the commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

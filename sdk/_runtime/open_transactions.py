@@ -3,8 +3,6 @@
 `publish(db, ...)` looks here for the transaction that is open on `db`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The base of both clients: it registers topics, checks, consumers and sagas."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Sequence

@@ -13,8 +13,6 @@ larger one, it asks the broker whether that group has read the topic. The client
 looks up the ids of the topic's first messages, and asks whether the group has pruned rows of the topic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Generator, Sequence

@@ -1,7 +1,5 @@
 """Assembles the parts of one client that run on the engine's loop, and starts and closes them in order."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter, defaultdict

@@ -17,8 +17,6 @@ database.
 A *flow* is a generator that yields its I/O, so that the blocking and the asyncio client share it: see `_base.flows`.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 from collections.abc import Callable, Container, Generator, Sequence

@@ -1,7 +1,5 @@
 """Lets run() react to signals without taking them away from the rest of the program."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """Lets a worker command start before the broker does."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

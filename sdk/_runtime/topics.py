@@ -1,7 +1,5 @@
 """Creates the topics that a program has declared, before their first use."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

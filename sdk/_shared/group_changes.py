@@ -1,7 +1,5 @@
 """What the command line and the console say about a change of a consumer group."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tallymq._base.formats import counted

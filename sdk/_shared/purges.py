@@ -1,7 +1,5 @@
 """Plans a purge, queue by queue, and puts the plan into words. The caller makes the calls."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass

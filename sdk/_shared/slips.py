@@ -3,8 +3,6 @@
 `apply`, the commands and the console share these rules. Settings have the names of the protocol's fields.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple

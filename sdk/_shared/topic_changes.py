@@ -1,7 +1,5 @@
 """What the command line and the console say before a topic's settings change."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the current types of columns and parameters from each database."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Any

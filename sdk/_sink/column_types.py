@@ -1,7 +1,5 @@
 """Describes the type of a column or a parameter, and tells from a type's name which conversion its values need."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import Enum, auto

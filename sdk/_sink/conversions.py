@@ -1,7 +1,5 @@
 """Converts a JSON value for the types that are neither numbers nor times. Each function raises Unfit."""
 
-from __future__ import annotations
-
 import base64
 import re
 import uuid

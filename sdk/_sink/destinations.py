@@ -3,8 +3,6 @@
 MySQL and SQLite infer no types for parameters. A value is followed only through what certainly keeps its meaning.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

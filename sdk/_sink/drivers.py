@@ -1,7 +1,5 @@
 """Runs and checks a sink's statements on each database."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable, Iterator, Sequence

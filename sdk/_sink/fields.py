@@ -1,7 +1,5 @@
 """Names the parts of a message, such as `customer.id`, `note?` or `@key`, and reads them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Applies a batch of messages, and decides what a failure means for them."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from dataclasses import replace

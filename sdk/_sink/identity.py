@@ -4,8 +4,6 @@ The name is shown to other consumers and to operators. It has only digests of th
 and nothing from the URL, which differs between hosts that reach one database.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import PurePath
 

@@ -1,7 +1,5 @@
 """Counts a sink's messages and checks its database. The nodes report the group's lag and dead letters."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

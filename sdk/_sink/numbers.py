@@ -1,7 +1,5 @@
 """Converts numbers to the parameter that keeps their digits in each database."""
 
-from __future__ import annotations
-
 import math
 import re
 import sys

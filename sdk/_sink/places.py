@@ -3,8 +3,6 @@
 `words` are the statement's tokens in upper case, and a span is a start and an end among them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

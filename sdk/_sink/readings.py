@@ -1,7 +1,5 @@
 """Chooses between two meanings of a value by the sink's options, and refuses to guess."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Describes why a statement has failed: with the field for a dead letter, and without values for the log."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Assembles and runs a sink: a client with one consumer, and the metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

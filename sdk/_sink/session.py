@@ -3,8 +3,6 @@
 The user's statements, defaults and triggers depend on these settings too. So the sink adapts its values to the session.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Chooses the statements for a message: those of --sql, or an INSERT for --into."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import logging

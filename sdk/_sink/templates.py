@@ -1,7 +1,5 @@
 """Turns a statement with `:field` parameters into the driver's form."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Converts dates, times and durations to text that the database session reads with the intended meaning."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal

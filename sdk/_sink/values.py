@@ -1,7 +1,5 @@
 """Converts a field's value to the parameter that keeps its meaning in its place of a statement."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The adapters for SQLAlchemy 2: connections and sessions, blocking and async, with any driver."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable, Sequence

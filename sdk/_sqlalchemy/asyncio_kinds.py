@@ -3,8 +3,6 @@
 From 2.1 on they need greenlet. Without it no instance can exist, and blocking sessions must still work.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -4,8 +4,6 @@
 the messages; rolling back a savepoint withdraws those that were published in it.
 """
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tells from the text of its statements whether a transaction has changed data. Unlike `writes`, it runs no query."""
 
-from __future__ import annotations
-
 import weakref
 
 from sqlalchemy import event

@@ -1,7 +1,5 @@
 """Reports the messages that a bound session drops because it ends with neither a commit nor a rollback."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Runs handlers in a Flask application context, in which Flask-SQLAlchemy's `db.session` is the inbox's session."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial

@@ -5,8 +5,6 @@ classes are overridden. A warning from the flush of an overridden `commit()` the
 application sees its own line if it calls `flush()` first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Self

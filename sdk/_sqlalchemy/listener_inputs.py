@@ -1,7 +1,5 @@
 """Finds what an application has collected on a session for its commit listeners, such as events to publish."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from typing import Any

@@ -5,8 +5,6 @@ client cannot see them. If the application has neither written nor collected any
 commit skips those listeners that would repeat their work. `after_commit` runs only after the real commit.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import weakref

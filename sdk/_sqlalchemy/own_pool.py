@@ -1,7 +1,5 @@
 """The pool of an engine that the client has made from a URL. The application cannot reach it, so the client ends it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sqlalchemy import event

@@ -1,7 +1,5 @@
 """Rolls back a transaction or a savepoint, although the database has removed savepoints inside it."""
 
-from __future__ import annotations
-
 from sqlalchemy.engine import Connection
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, SessionTransaction

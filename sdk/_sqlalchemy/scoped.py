@@ -1,7 +1,5 @@
 """Makes an application's `scoped_session` return the inbox's session while a handler's transaction is open."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

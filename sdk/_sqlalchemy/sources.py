@@ -1,7 +1,5 @@
 """Sources for SQLAlchemy's engines, session makers and URLs."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 from collections.abc import Callable

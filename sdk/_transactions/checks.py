@@ -10,8 +10,6 @@ A missing marker row means a rollback only in the database that the half message
 database answers UNKNOWN.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Container, Mapping

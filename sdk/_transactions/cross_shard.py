@@ -6,8 +6,6 @@ one shard need only the coordinator. If the client stops before it has stored th
 participants back.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace

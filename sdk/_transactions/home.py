@@ -9,8 +9,6 @@ database is still unknown and several schemas have an outbox. The second is that
 and no outbox shipper of the group has ever worked in the transaction's database.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -6,8 +6,6 @@ committed transactions. The broker may not know a marker's transaction, because 
 because the marker belongs to another cluster. Such a marker is harmless, and stays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Keeps session streams open to the nodes. Checks arrive on them, so the client needs no listening port."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -5,8 +5,6 @@ use different databases, for example if a staging system is a copy of production
 only in the stamped database or its successor.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container, Generator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """A client's access to its cluster: the connections, the routes, and calls that follow leaders."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import NamedTuple

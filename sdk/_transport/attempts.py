@@ -1,7 +1,5 @@
 """Keeps the error of a retried call from claiming that nothing happened when an earlier attempt may have arrived."""
 
-from __future__ import annotations
-
 from tallymq.exceptions import OutcomeUnknown, TallyError
 
 STORES_AGAIN = "Publishing it again may store it twice. To make retries safe, give every attempt the same request id."

@@ -1,7 +1,5 @@
 """The credential that a client sends with each call, renewed from its file or function."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -4,8 +4,6 @@ The client must survive a fork, and grpcio's threads and locks do not. With grpc
 with GRPC_ENABLE_FORK_SUPPORT=1, those forked during a call. grpclib is just as fast for this workload.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

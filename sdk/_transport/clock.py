@@ -1,7 +1,5 @@
 """An estimate of the broker's clock, from its replies and the monotonic clock. The local wall clock may be wrong."""
 
-from __future__ import annotations
-
 import time
 
 from tallymq._base.clock import monotonic

@@ -1,7 +1,5 @@
 """From host:port to a connection: resolves the name off the event loop and races its addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

@@ -1,7 +1,5 @@
 """The ways in which a call fails, and the conversion between gRPC statuses and the client's errors."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

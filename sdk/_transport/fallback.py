@@ -4,8 +4,6 @@ A node is *hidden* if it answers a forwarded call but cannot be reached at the a
 answers neither, so it causes no fallback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

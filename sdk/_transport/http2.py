@@ -1,7 +1,5 @@
 """The HTTP/2 connection to one address: how it is opened, watched and replaced. It extends grpclib's classes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -1,7 +1,5 @@
 """Tells a node from its namesake in another cluster. Clusters that keep the default names differ in nothing else."""
 
-from __future__ import annotations
-
 from tallymq.proto import admin_pb2
 
 START_TOLERANCE_MS = 500

@@ -4,8 +4,6 @@ On a slow link, a ping waits behind all that was written before it, in buffers w
 an upload carries probes along, whose answers show that it makes progress.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

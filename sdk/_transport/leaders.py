@@ -8,8 +8,6 @@ empty HTTP/2 `SETTINGS` frame, which gRPC acknowledges without running the node'
 make a gRPC server drop the client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Iterator

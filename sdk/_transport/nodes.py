@@ -1,7 +1,5 @@
 """Runs one task per cluster node, and follows membership changes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

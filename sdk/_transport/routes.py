@@ -1,7 +1,5 @@
 """The client's routing table of topics, shard leaders and nodes, updated by pushes, Route calls and redirects."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Unlike `ClusterAccess.call`, such a call waits only for an election. It reports a dead or overloaded server at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The client's TLS context, which follows the renewal of its files."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

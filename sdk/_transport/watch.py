@@ -4,8 +4,6 @@ One server pushes the routes, because the polls of a thousand clients cost more 
 that is frozen or cut off may still name itself, so a client whose requests stall at that server asks the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

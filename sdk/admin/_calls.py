@@ -1,7 +1,5 @@
 """Runs an administrative operation, which is written once as a coroutine, for either client."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

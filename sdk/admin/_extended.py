@@ -1,7 +1,5 @@
 """The operations that only the command line needs: records as they are stored, partial results, and single steps."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ A node that cannot be reached at its address is asked through the server that na
 reported as such.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Warns if a change of a group's settings has no effect on some of its topics."""
 
-from __future__ import annotations
-
 import logging
 
 from tallymq.proto import admin_pb2 as pb

@@ -4,8 +4,6 @@ Unlike the client's producer, it keeps messages without a key in order, stores a
 a paused topic or a full disk at once.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Awaitable, Callable

@@ -9,8 +9,6 @@
 | `tuple[X, ...]`, a result class | a repeated field, a message |
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` for users, grants and the authorization mode, and what they return."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field

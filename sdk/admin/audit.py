@@ -1,7 +1,5 @@
 """The method of `tally.admin` for the audit log, and what it returns."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from tallymq._base import times

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` for backups, and what they return. What they need is imported on use."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

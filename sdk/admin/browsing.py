@@ -1,7 +1,5 @@
 """The methods of `tally.admin` that read stored messages without consuming them, and what they return."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tallymq._base import times

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` that report on the cluster, its nodes and its shards, and what they return."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` for the connections of clients, and what they return."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from tallymq.admin._calls import Caller, built, check_count, operation

@@ -1,7 +1,5 @@
 """The method of `tally.admin` that takes a group off a topic."""
 
-from __future__ import annotations
-
 from tallymq._base.records import check_name
 from tallymq.admin._calls import Caller, operation
 from tallymq.admin._reading import read, result

@@ -1,7 +1,5 @@
 """The method of `tally.admin` that erases deleted messages from the nodes' files, and what it returns."""
 
-from __future__ import annotations
-
 from tallymq.admin._calls import Caller, built, operation
 from tallymq.admin._reading import read, result
 from tallymq.proto import admin_pb2 as pb

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` that work on a consumer's inbox, and what they return."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable

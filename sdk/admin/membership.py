@@ -1,7 +1,5 @@
 """The methods of `tally.admin` that change the cluster's nodes and shards, and what they return."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import field

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` for delayed messages and dead letters, and what they return."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` for mirrors, and what they return."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 

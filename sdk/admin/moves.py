@@ -1,7 +1,5 @@
 """The method of `tally.admin` that gives a group to another database."""
 
-from __future__ import annotations
-
 from tallymq._base.records import check_name
 from tallymq.admin._calls import Caller, operation
 from tallymq.exceptions import ConfigurationError

@@ -3,8 +3,6 @@
 Each is a coroutine on the engine's loop, which `@operation` offers to both clients.
 """
 
-from __future__ import annotations
-
 from google.protobuf.message import Message as Protobuf
 
 from tallymq.admin._calls import Awaited, Blocking, operation

@@ -1,7 +1,5 @@
 """The method of `tally.admin` that purges a topic."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tallymq._base import times

@@ -1,7 +1,5 @@
 """What the methods of `tally.admin` return, and how each is read from its protobuf message."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import field
 from datetime import datetime, timedelta

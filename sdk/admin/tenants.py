@@ -1,7 +1,5 @@
 """The methods of `tally.admin` for tenants and quotas, and what they return."""
 
-from __future__ import annotations
-
 from typing import Literal, TypedDict, Unpack
 
 from tallymq.admin._calls import Caller, built, operation

@@ -1,7 +1,5 @@
 """The method of `tally.admin` that tells where a message is, and what it returns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from typing import TYPE_CHECKING, Literal

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` for transactions, and what they return."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` that show what holds a group up, and end the waits of its messages."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The methods of `tally.admin` for webhooks, and what they return."""
 
-from __future__ import annotations
-
 import base64
 import secrets
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Sends events and replies from a thread. A worker sends them on its event loop, which must not wait for an outage."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """What all kombu connections of a process share for one URL and set of options: the client, bindings and mailboxes."""
 
-from __future__ import annotations
-
 import atexit
 import time
 from contextlib import nullcontext, suppress

@@ -1,7 +1,5 @@
 """A kombu channel: translates AMQP's methods to the broker's calls."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import uuid

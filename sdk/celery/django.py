@@ -1,7 +1,5 @@
 """In a project that has tallymq.django, tasks go out with the transactions of the database in settings.TALLYMQ."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Unpack

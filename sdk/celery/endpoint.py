@@ -1,7 +1,5 @@
 """Reads the address, the TLS files and the credential from kombu's connection arguments, and warns of the rest."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field

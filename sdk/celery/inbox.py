@@ -1,7 +1,5 @@
 """A task whose database effect happens once, however often it is delivered."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import logging

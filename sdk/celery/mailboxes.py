@@ -1,7 +1,5 @@
 """Queues that live in the process that consumes them, and are filled from broadcasts."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

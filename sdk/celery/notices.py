@@ -1,7 +1,5 @@
 """Warnings that a process logs only once, and a hint that several errors share."""
 
-from __future__ import annotations
-
 import functools
 import logging
 

@@ -1,7 +1,5 @@
 """The transport's settings, from `broker_transport_options`, and the names of its topics."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import sys

@@ -1,7 +1,5 @@
 """What kombu does not tell a transport about a message: whether it is a task, who sends it, and if it is retried."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar

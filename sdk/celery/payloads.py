@@ -1,7 +1,5 @@
 """A kombu message as the body of a TallyMQ message: one line of JSON, in the format of kombu's virtual transports."""
 
-from __future__ import annotations
-
 import base64
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The worker's side of an `InboxTask`. Only a worker imports it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from celery import signals

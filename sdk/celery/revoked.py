@@ -1,7 +1,5 @@
 """Gives a revoked or expired `InboxTask` the row of its message, so that a repair does not take it for lost."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

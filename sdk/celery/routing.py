@@ -5,8 +5,6 @@ broadcast: it goes to the exchange's topic, and each receiver applies its own bi
 temporary queue too, unless the exchange is a fanout. A consumer reads from every place that a sender may choose.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Consumes a stored queue. The SDK extends the leases and reconnects, so Celery never sees a connection fail."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The topics behind queues and exchanges: creating, counting and purging them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

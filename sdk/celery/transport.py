@@ -1,7 +1,5 @@
 """The kombu transport: one connection, which hands its channels' messages to `drain_events` or to Celery's loop."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import itertools
 import os

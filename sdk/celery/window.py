@@ -4,8 +4,6 @@ It also runs a suspect alone once that has been in two crashes, so that the task
 kills its worker lose one attempt at most. After a single crash, which usually has another cause, nothing waits.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -24,8 +24,6 @@ The commands share `command` for global options and confirmation, `values` for p
 shown before a confirmation, and `progress`.
 """
 
-from __future__ import annotations
-
 from tallymq._base.process_one import defer_sigterm, restore_sigterm
 from tallymq.cli.interruption import given_back, taken
 
@@ -37,7 +35,7 @@ if TYPE_CHECKING:
 __all__ = ["main"]
 
 
-def main(arguments: Sequence[str] | None = None) -> NoReturn:
+def main(arguments: "Sequence[str] | None" = None) -> "NoReturn":  # noqa: UP037 - for `inspect.signature`
     """Run the program and exit with its code. `arguments` default to the command line."""
     taken()
     defer_sigterm()

@@ -1,7 +1,5 @@
 """`tallymq acl`: grants, by role or by permission."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

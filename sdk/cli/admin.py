@@ -1,7 +1,5 @@
 """`tally.admin` as the commands use it: on their own thread, without waiting for a dead server, raising Failure."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine

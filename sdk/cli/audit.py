@@ -1,7 +1,5 @@
 """`tallymq audit`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

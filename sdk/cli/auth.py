@@ -1,7 +1,5 @@
 """`tallymq auth`: the authorization mode, the caller's identity, and the recovery of an administrator."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A CA in a directory. Needs the package cryptography; only `certs.py` imports this."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

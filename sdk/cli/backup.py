@@ -1,7 +1,5 @@
 """The commands of `tallymq backup`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

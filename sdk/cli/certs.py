@@ -1,7 +1,5 @@
 """`tallymq certs`: a CA, and certificates for nodes, gateways and clients."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from pathlib import Path

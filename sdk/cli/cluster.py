@@ -1,7 +1,5 @@
 """`tallymq cluster`: status, health, rebalance, finish-upgrade, erase."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from typing import Any

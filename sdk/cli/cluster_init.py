@@ -1,7 +1,5 @@
 """`tallymq cluster init`: the certificates and configuration files of a new cluster, in one folder per machine."""
 
-from __future__ import annotations
-
 import itertools
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """What all commands share: global options, examples in the help, and confirmation."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Mapping, Sequence

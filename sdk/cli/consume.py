@@ -1,7 +1,5 @@
 """Consuming from the command line. A message is acknowledged only after its line is written."""
 
-from __future__ import annotations
-
 import os
 import queue
 import threading

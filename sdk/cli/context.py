@@ -1,7 +1,5 @@
 """`tallymq context`: add, use, list, remove."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

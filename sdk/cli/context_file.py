@@ -1,7 +1,5 @@
 """The file of contexts: named sets of connection options in the user's configuration directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

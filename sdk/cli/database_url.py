@@ -1,7 +1,5 @@
 """Where a command gets its database's URL: from an argument, a file or the environment."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """`tallymq dead-letter`: list, show, redrive, delete."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import closing

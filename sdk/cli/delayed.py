@@ -1,7 +1,5 @@
 """`tallymq message list --delayed` and `tallymq message cancel`."""
 
-from __future__ import annotations
-
 import click
 
 from tallymq._base.formats import time_text

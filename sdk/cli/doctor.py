@@ -1,7 +1,5 @@
 """`tallymq doctor`: checks the setup of an application's database."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The exit codes, and their mapping from gRPC statuses."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

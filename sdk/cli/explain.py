@@ -1,7 +1,5 @@
 """`tallymq explain`: what a code means and what to do."""
 
-from __future__ import annotations
-
 import click
 
 from tallymq.cli.command import Command, Run, pass_run

@@ -1,7 +1,5 @@
 """The CLI's one error type, which decides what is printed and the exit code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace

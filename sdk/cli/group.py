@@ -1,7 +1,5 @@
 """`tallymq group`: the commands for consumer groups. The larger ones have their own modules."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """`tallymq group leave`: take a group off one of its topics."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import click

@@ -1,7 +1,5 @@
 """`tallymq group move`: give a group to the database on which its consumers wait."""
 
-from __future__ import annotations
-
 import re
 
 import click

@@ -1,7 +1,5 @@
 """The flags of `tallymq group create` and `update`, and how a group's options are shown."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`tallymq group reset`: move a group to another position on a topic."""
 
-from __future__ import annotations
-
 import getpass
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`tallymq group start`: start a group where another one stands."""
 
-from __future__ import annotations
-
 import click
 
 from tallymq._base.formats import counted

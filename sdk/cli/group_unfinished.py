@@ -1,7 +1,5 @@
 """`tallymq group unfinished` and `tallymq group retry`."""
 
-from __future__ import annotations
-
 import click
 
 from tallymq._base.formats import counted

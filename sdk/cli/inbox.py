@@ -1,7 +1,5 @@
 """`tallymq inbox prune`: deletes old rows of a consumer's inbox, and on request those of the other tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from datetime import timedelta

@@ -5,8 +5,6 @@ optional import. Nothing needs cleanup yet, so the process just exits. This modu
 loaded, because its own import cannot be protected.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import signal

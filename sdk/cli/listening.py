@@ -1,7 +1,5 @@
 """Opens the port of a command's --listen-http."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import AbstractContextManager, nullcontext
 

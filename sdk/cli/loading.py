@@ -1,7 +1,5 @@
 """Finds the client that `tallymq worker` is to run: imports the user's module, and follows the name to an object."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """A node's machine, and the files of its folder, for `tallymq cluster init` and `tallymq node add`."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

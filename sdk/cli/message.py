@@ -1,7 +1,5 @@
 """`tallymq message`: publish, get, find, trace, tail, consume."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

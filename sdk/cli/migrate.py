@@ -1,7 +1,5 @@
 """`tallymq migrate`: creates the client's tables in the user's database, or prints them as SQL or for Alembic."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

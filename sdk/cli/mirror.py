@@ -1,7 +1,5 @@
 """`tallymq mirror`: create, list, show, delete."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

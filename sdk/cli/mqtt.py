@@ -1,7 +1,5 @@
 """`tallymq mqtt`: sessions, delete-session, retained, delete-retained."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

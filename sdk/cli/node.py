@@ -1,7 +1,5 @@
 """`tallymq node`: list, show, ok-to-stop. The commands that change nodes are in `node_changes.py`."""
 
-from __future__ import annotations
-
 import click
 
 from tallymq._base.formats import plain_text, time_text

@@ -1,7 +1,5 @@
 """`tallymq node`: add, remove, replace."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath

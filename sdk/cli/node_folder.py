@@ -1,7 +1,5 @@
 """`tallymq node add --host`: the folder of a new machine, like those of `tallymq cluster init`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """`tallymq operation`: list, show, wait, cancel."""
 
-from __future__ import annotations
-
 import click
 
 from tallymq.admin import NodeOperation

@@ -1,7 +1,5 @@
 """Plans: shown before an action is confirmed, and checked again before it runs."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from typing import Protocol

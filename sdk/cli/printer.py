@@ -1,7 +1,5 @@
 """Prints tables for people and JSON for programs. Data goes to stdout, everything else to stderr."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The root command, and the place where every failure becomes a message and an exit code."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

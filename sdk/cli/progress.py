@@ -1,7 +1,5 @@
 """Progress on stderr: a bar on a terminal, and for some commands a few lines in a log."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Publishing from the command line: one message, or one for each line of a stream."""
 
-from __future__ import annotations
-
 import codecs
 import re
 import time

@@ -1,7 +1,5 @@
 """`tallymq reconcile`: compares a topic with its consumer's database, and with its sender's."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """How a message is shown: the same shape for `message get`, `tail` and `consume`."""
 
-from __future__ import annotations
-
 import base64
 from datetime import datetime
 

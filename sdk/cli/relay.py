@@ -1,7 +1,5 @@
 """`tallymq relay`: publishes the rows of a database table, and shows and retries those that wait or were set aside."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`tallymq saga`: lists, shows, retries, ends and counts the sagas in a starter's database."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

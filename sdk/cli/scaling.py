@@ -1,7 +1,5 @@
 """`tallymq shard add`, `shard set-replication-factor`, `shard moves`, `node set-zone`, `drain` and `undrain`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """`tallymq shard`: list, show, transfer, sync-time."""
 
-from __future__ import annotations
-
 import click
 
 from tallymq._base.formats import time_text

@@ -1,7 +1,5 @@
 """`tallymq sink`: applies the messages of a topic to a database."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Prints the warnings about values that are almost certainly mistakes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Watching a topic: its last messages, then new ones, over all its queues."""
 
-from __future__ import annotations
-
 import heapq
 import math
 import threading

@@ -1,7 +1,5 @@
 """`tallymq tenant`: create, update, list, show, delete, usage, defaults. Also a user's quotas."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal, NamedTuple, Unpack
 

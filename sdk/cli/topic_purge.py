@@ -1,7 +1,5 @@
 """`tallymq topic purge`: remove a topic's messages and keep the topic."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 

@@ -1,7 +1,5 @@
 """`tallymq message trace`: where a message is, and what would help."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from typing import Any

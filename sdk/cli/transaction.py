@@ -1,7 +1,5 @@
 """`tallymq transaction`: list, show, check, commit, rollback, adopt."""
 
-from __future__ import annotations
-
 import getpass
 import re
 from collections.abc import Sequence

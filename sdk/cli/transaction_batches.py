@@ -1,7 +1,5 @@
 """`tallymq transaction commit` and `rollback` with --group or --older: show a selection, ask, and decide it."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`tallymq user`: users and their access keys."""
 
-from __future__ import annotations
-
 import os
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """How values are written on the command line: durations, sizes, ids, headers, addresses, times."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable

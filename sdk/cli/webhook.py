@@ -1,7 +1,5 @@
 """`tallymq webhook`: create, list, show, update, rotate-secret, delete."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, BinaryIO

@@ -1,7 +1,5 @@
 """`tallymq worker`: runs the consumers of a client in the user's code."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import socket

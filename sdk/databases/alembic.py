@@ -1,7 +1,5 @@
 """Keeps Alembic's autogenerate away from the client's tables."""
 
-from __future__ import annotations
-
 from tallymq.databases.schema import table_names
 
 __all__ = ["include_object"]

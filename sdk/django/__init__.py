@@ -19,8 +19,6 @@ Example:
     def credit(message: Message, db: BaseDatabaseWrapper) -> None: ...
 """
 
-from __future__ import annotations
-
 from tallymq.django.client import consumer, tally
 from tallymq.django.sagas import saga
 from tallymq.django.transactions import Sent, atomic, publish

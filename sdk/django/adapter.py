@@ -1,7 +1,5 @@
 """The adapter for Django's thread-local connections, `django.db.connections[alias]`, with any backend."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

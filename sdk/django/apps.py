@@ -1,7 +1,5 @@
 """The Django app: migrations for the tables, the worker command, and system checks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.apps import AppConfig

@@ -1,7 +1,5 @@
 """The client of a Django process. It is created from settings.TALLYMQ on first use, without connecting."""
 
-from __future__ import annotations
-
 import functools
 import threading
 from collections.abc import Callable, Mapping

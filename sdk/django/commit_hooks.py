@@ -1,7 +1,5 @@
 """Tells which blocks the caller is in, and whether it is one of Django's on_commit callbacks."""
 
-from __future__ import annotations
-
 import inspect
 import traceback
 from types import FrameType

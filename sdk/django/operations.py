@@ -1,7 +1,5 @@
 """The migration operations. They run raw SQL, because no model describes the client's tables or their grants."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ methods therefore work outside the handler's transaction, and would commit on ev
 its context, which it inherits from the handler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

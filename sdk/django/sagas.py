@@ -1,7 +1,5 @@
 """Sagas that start in Django's transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Unpack

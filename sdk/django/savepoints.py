@@ -1,7 +1,5 @@
 """Watches the statements of a Django connection, whether blocks, `transaction.savepoint()` or raw SQL send them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The connections of a Django database alias, for handlers and for checks."""
 
-from __future__ import annotations
-
 import sys
 
 from django.db import connections, reset_queries

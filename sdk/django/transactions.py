@@ -9,8 +9,6 @@ Under Django's own `transaction.atomic()`, `publish` stores the half message and
 on_commit reports the commit, which is trusted only once the marker is visible. `Watcher` reports rollbacks.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterator

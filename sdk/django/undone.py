@@ -3,8 +3,6 @@
 Django notices such an error if a model or a nested block raised it, but not if a cursor or a query did.
 """
 
-from __future__ import annotations
-
 from types import TracebackType
 from typing import Any
 

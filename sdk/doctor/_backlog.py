@@ -1,7 +1,5 @@
 """Checks for messages and sagas that wait for an operator."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 from tallymq._db.steps import Rows, Statement, number, text

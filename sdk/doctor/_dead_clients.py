@@ -4,8 +4,6 @@ Such a client closes no socket. If it was a sender, its open transaction keeps i
 of the key wait. That transaction is the application's, so only the server's settings can end it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 
 from tallymq._db.steps import Rows, Statement, number, text

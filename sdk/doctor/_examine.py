@@ -1,7 +1,5 @@
 """Runs the checks of a database."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import datetime
 from functools import partial

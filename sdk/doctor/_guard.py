@@ -1,7 +1,5 @@
 """Tries commits in a guarded transaction, which finds a driver whose hooks no longer fire. It writes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from concurrent.futures import Executor

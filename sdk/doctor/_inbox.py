@@ -1,7 +1,5 @@
 """Checks for an inbox that nothing prunes. It reads only the tables, whichever library writes them."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 from tallymq._db.steps import Rows, Statement, text

@@ -1,7 +1,5 @@
 """Checks for transactions in doubt that this database's clients may not decide."""
 
-from __future__ import annotations
-
 from tallymq._db import lineage
 from tallymq._db.identity import Stamp, identify
 from tallymq.doctor._finding import Finding, Findings

@@ -5,8 +5,6 @@ Rows are sent in the order of their ids, so new rows then overtake the waiting r
 
 # ruff: noqa: S608 - the names are quoted by the server
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 from tallymq._db.source_tables import quoted, tables

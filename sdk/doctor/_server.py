@@ -1,7 +1,5 @@
 """Checks that the server is the primary, keeps its commits, and numbers rows in order."""
 
-from __future__ import annotations
-
 from tallymq._db.reach import Demoted, require_primary
 from tallymq._db.steps import Statement, number, text
 from tallymq._db.tables import is_refusal

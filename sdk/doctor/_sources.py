@@ -2,8 +2,6 @@
 
 # ruff: noqa: S608 - the SQL holds only validated names and a plain condition
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator
 

@@ -1,7 +1,5 @@
 """Checks that the client's tables exist with their keys, that its role can use all rows, and that strangers cannot."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 
 from tallymq._db import steps, txn_table

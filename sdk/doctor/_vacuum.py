@@ -3,8 +3,6 @@
 The relay and the outbox shipper begin each read at the oldest row, so they pass over all of those rows each time.
 """
 
-from __future__ import annotations
-
 from tallymq._db.steps import Statement, number, text
 from tallymq.doctor._finding import Finding, Findings
 

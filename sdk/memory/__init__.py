@@ -15,8 +15,6 @@ Example:
     with Broker() as broker, Tally(broker.url, group="bank", checker=engine) as tally: ...
 """
 
-from __future__ import annotations
-
 from tallymq.exceptions import MemoryFull, SimulatedCrash
 from tallymq.memory.broker import Broker, DeadLetter, KnownTransaction, broker, broker_of
 

@@ -4,8 +4,6 @@ The method `get_topic` answers the call GetTopic, and so on: a new call needs on
 broker's lock, raises Refused, and does at once what a cluster's controllers would do later.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The in-memory broker's broadcast reads. A read that waits is a stream with one request and one reply."""
 
-from __future__ import annotations
-
 from tallymq.exceptions import error_of_refusal
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue

@@ -1,7 +1,5 @@
 """The in-memory broker's API for tests: its address, clock, fault injection and inspection."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

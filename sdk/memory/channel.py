@@ -1,7 +1,5 @@
 """The client's channel interface, implemented by calls to an in-process broker."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -4,8 +4,6 @@ The instance that prepared a transaction is asked while it has a session. Once i
 any producer of the group is asked.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The in-memory broker's `ClaimGroup`. A call that waits is a stream with one request and one reply."""
 
-from __future__ import annotations
-
 import math
 
 from tallymq.exceptions import error_of_refusal

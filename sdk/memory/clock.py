@@ -1,7 +1,5 @@
 """The in-memory broker's clock. A test may stop it, advance it, or freeze the whole process's time with freezegun."""
 
-from __future__ import annotations
-
 import time
 
 from tallymq._base.clock import monotonic

@@ -1,7 +1,5 @@
 """Matches the in-memory broker's subscriptions with messages. The state machine grants the leases."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ It has no thread or loop. The calling thread runs each request and everything th
 loops run the timers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -1,7 +1,5 @@
 """Resolves transactions of several frames. The single shard plays both coordinator and participant."""
 
-from __future__ import annotations
-
 from tallymq.memory.shard import Shard
 from tallymq.memory.state import State
 from tallymq.txn.messages.check_backoff import back_off_ms

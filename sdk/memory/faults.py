@@ -1,7 +1,5 @@
 """Fault injection. Each fault fires a set number of times. Callers hold the broker's lock."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tallymq.exceptions import ConfigurationError

@@ -1,7 +1,5 @@
 """The in-memory broker's filters: claiming one for a group, and leasing under it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from tallymq.memory.state import State

@@ -1,7 +1,5 @@
 """The in-memory broker's consumer groups: their start positions."""
 
-from __future__ import annotations
-
 from tallymq.memory.state import State
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.decoding import start_time_ms, starts_at_latest

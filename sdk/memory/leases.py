@@ -1,7 +1,5 @@
 """The in-memory broker's lease calls: acknowledge, negatively acknowledge, extend, release and postpone."""
 
-from __future__ import annotations
-
 from tallymq.memory import faults
 from tallymq.memory.state import State
 from tallymq.proto import messaging_pb2

@@ -1,7 +1,5 @@
 """The in-memory broker's produce stream: it applies frames and replies to them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

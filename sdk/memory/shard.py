@@ -1,7 +1,5 @@
 """The in-memory broker's only shard: the state machine's keys in a sorted map, and the message bodies."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
 

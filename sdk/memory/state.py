@@ -1,7 +1,5 @@
 """The state that all parts of the in-memory broker share. Callers hold the broker's lock."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The two ends of an in-memory stream: the broker's request handler and the client's reply queue."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """The in-memory broker's side of the administrative calls on transactions and their messages. They raise Refused."""
 
-from __future__ import annotations
-
 from tallymq.memory.state import State
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2

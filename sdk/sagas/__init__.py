@@ -19,8 +19,6 @@ They are built on transactional messages, the inbox and delays, and the broker k
     pruning       deletes the old rows of both tables
 """
 
-from __future__ import annotations
-
 from tallymq.sagas.definition import SagaOptions
 from tallymq.sagas.protocol import Command, command_of
 

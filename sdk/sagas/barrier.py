@@ -11,8 +11,6 @@ an action after its compensation finds the row taken, and a repeat finds the row
 A command that proves that the action was done never inserts a row. If it finds none, the database has lost the row.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Generator

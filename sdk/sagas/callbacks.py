@@ -22,8 +22,6 @@ A role that lacks rights on that table, or from which a policy may hide rows, ca
 other methods on the rows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Generator
 

@@ -1,7 +1,5 @@
 """What sagas need of a client, and how they run statements on the application's connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol

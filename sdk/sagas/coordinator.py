@@ -3,8 +3,6 @@
 Every command has a timer: a delayed message to the reply topic. It times the step out, or marks the saga as stuck.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

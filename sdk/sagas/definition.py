@@ -1,7 +1,5 @@
 """The sagas that `Tally.saga` and `AsyncTally.saga` return."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypedDict, Unpack

@@ -4,8 +4,6 @@ Both change the saga's row under its lock, so a reply counts wholly before them 
 no new kind of message for them, and so a process of the last release follows them too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from enum import StrEnum
 from typing import NamedTuple

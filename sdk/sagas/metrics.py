@@ -1,7 +1,5 @@
 """Counts the unfinished sagas of a database for Prometheus. The broker cannot: it knows nothing of sagas."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """The participant's side of sagas. The barrier, the handler's effect, the inbox row and the reply commit together."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Generator, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ A saga has one command outstanding at a time. It runs the actions forwards. If a
 forwards; otherwise it runs the compensations backwards. Then the starter's callback is due.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field
 from typing import Any

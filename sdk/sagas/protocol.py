@@ -3,8 +3,6 @@
 Programs in other languages depend on both, and docs/guides/sagas.md describes them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

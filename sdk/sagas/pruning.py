@@ -4,8 +4,6 @@ A participant does not learn when a saga ends, so barriers go by age. A watermar
 older step that has no barrier is then refused, and neither runs twice nor passes for one that has nothing to undo.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Runs the consumer of a saga's replies, unless this process has no callbacks and another one has."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The SQL of `tallymq_saga`, in the starter's database."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

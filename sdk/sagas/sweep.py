@@ -9,8 +9,6 @@ A saga that is merely late gets no message, because it may wait in a backlog. Th
 A request names the saga's `sequence`, so it does nothing once the saga has moved on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Generator, Sequence

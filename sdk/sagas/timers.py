@@ -3,8 +3,6 @@
 Replies are handled concurrently, and one whose callback raises is retried later. So a timer can overtake its reply.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The cluster's certificate authority (CA), which signs the certificates of joining nodes."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Checks that this node's certificates are usable, and reads when they expire."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from pathlib import Path

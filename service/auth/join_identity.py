@@ -1,7 +1,5 @@
 """How a joining node authenticates this cluster before it sends its token's secret, and what it needs from it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from cryptography import x509

@@ -4,8 +4,6 @@ Files that belong together form a group, which is reloaded as a whole or not at 
 times, so a rewrite, a rename and a swapped symbolic link all count alike. Only new connections use the new files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Checks certificates against the revocations of nodes that have left the cluster (`txn.queries.revocations`)."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import lru_cache
 

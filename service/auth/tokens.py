@@ -6,8 +6,6 @@ prefixed with "-" if clients are served without TLS, or "-" alone if there is no
 without padding. A token must never appear in a log or an error.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

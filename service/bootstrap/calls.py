@@ -9,8 +9,6 @@ mistyped, but it authenticates nothing: an attacker on the path can read the sec
 certificate.
 """
 
-from __future__ import annotations
-
 import math
 import ssl
 import threading

@@ -6,8 +6,6 @@
 - node.toml: the settings. It is written last, and marks the node as joined.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator, Mapping, Sequence

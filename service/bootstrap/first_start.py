@@ -4,8 +4,6 @@ The node generates its key, redeems the token, and writes its certificates where
 token last, so the next start resumes an interrupted join, with the same key.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

@@ -5,8 +5,6 @@ its certificates and settings to the data directory. Then it starts like any oth
 same command resumes an interrupted join, and redeems nothing once the settings file exists.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Asks the nodes how they are set up: for the names in a joining node's certificate, and for the warnings of a plan."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.proto.node_setup import cluster_names

@@ -8,8 +8,6 @@ time must show that a renewal is due, too. The previous certificate is kept besi
 whenever only the one that is not in use is valid.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

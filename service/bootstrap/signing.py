@@ -1,7 +1,5 @@
 """Lets a running node take or drop the CA's key: on SIGHUP it reads `peer_ca_key` again, and tells its peers."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

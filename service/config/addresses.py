@@ -1,7 +1,5 @@
 """The addresses that a server listens on and advertises, and the checks on those that other nodes advertise."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import socket

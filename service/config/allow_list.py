@@ -1,7 +1,5 @@
 """The setting `webhook_targets`: which hosts a webhook may name, and to which addresses it may connect."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network

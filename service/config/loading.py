@@ -3,8 +3,6 @@
 Every error is one sentence that names the source of the value (file and line, variable or option) and what is allowed.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

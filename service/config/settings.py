@@ -1,7 +1,5 @@
 """The settings of the server, each declared once. A feature declares its own, and `loading.SETTINGS` lists all."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Parse the value of one setting. Files, variables and options all accept the same forms."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

@@ -1,7 +1,5 @@
 """Keeps a node's authorizer current, and carries out a recovery that was requested through its data directory."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

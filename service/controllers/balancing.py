@@ -8,8 +8,6 @@ All shards with queues have the same weight, and are balanced as if there were n
 the totals, so that the next topic finds them on the nodes that lead the fewest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence

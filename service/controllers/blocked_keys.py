@@ -4,8 +4,6 @@ A key is named by that transaction, not by its bytes: those may be personal data
 messages.
 """
 
-from __future__ import annotations
-
 from heapq import nlargest
 
 import structlog

@@ -3,8 +3,6 @@
 The log keeps an entry's bodies as a whole. Without a copy, one dead letter in each entry would keep every segment.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Counts the dead letters on the shards that this node leads, for the metrics. A scrape reads the last result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -4,8 +4,6 @@ Each shard's leader scans its dead letters periodically. The state machine knows
 offsets to delete.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A node asks itself and its gateways. The metadata leader also asks the other nod
 The metrics, the node's report and the lists of users read `found`.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from tallymq.service.core.access.authorizer import Authorizer

@@ -4,8 +4,6 @@ It asks every node about the groups' consumers, and stores until when each group
 Consumers on gateways count through the calls that they cause on nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import structlog

@@ -4,8 +4,6 @@ It still votes and may win an election, so it hands over whatever it gains. Raft
 and the decisions of cross-shard transactions take one hop to a leader, so every node must reach every leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Samples the node every ten seconds for its history, and derives the flow rates and the disk's trend."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

@@ -1,7 +1,5 @@
 """Derives how busy the node's event loop is, and with which topics, so that health can find an uneven load."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections import Counter

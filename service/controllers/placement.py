@@ -8,8 +8,6 @@ A shard that has had no leader for a minute does not block an operation. With tw
 still be repairable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 import structlog

@@ -3,8 +3,6 @@
 Without a metadata leader, a node keeps its last allotment. A shard's usage counters begin with the first tenant.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

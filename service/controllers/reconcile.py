@@ -7,8 +7,6 @@ A change of the metadata is followed by comparing only the topics and groups tha
 all.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import structlog

@@ -4,8 +4,6 @@ Bootstrap members have no join token. They enter the registry from the leader's 
 operation. Otherwise an old configuration file could bring back a removed node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import structlog

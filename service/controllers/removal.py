@@ -8,8 +8,6 @@ This runs in its own task, so that creation does not wait for a large removal, a
 which fails on a full disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

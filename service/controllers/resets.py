@@ -4,8 +4,6 @@ Each shard's leader resets its queues, and the metadata leader ends a reset once
 it has had, so new leaders and stale replicas may repeat any step.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 

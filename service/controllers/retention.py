@@ -7,8 +7,6 @@ On a topic without groups, the default retention also keeps a transaction's mess
 sender's work has committed, and the receiver may not have started yet.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Keeps the time of this node's shards: leaders step after a correction of the clocks, and followers go by a leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

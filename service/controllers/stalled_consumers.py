@@ -4,8 +4,6 @@ Each topic is judged by itself, because the handlers of a service share its grou
 on the result of the last lag scan. The metrics and the node's report read `found` and `unread`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The metrics and the node's report read the result of the last scan.
 """
 
-from __future__ import annotations
-
 import asyncio
 from heapq import nlargest
 

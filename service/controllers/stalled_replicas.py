@@ -5,8 +5,6 @@ replica is stalled if it had work to do at one scan and its index is the same at
 never stalled. Learners and receivers of snapshots are left out: they may wait for a rate limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from heapq import nlargest

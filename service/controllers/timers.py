@@ -5,8 +5,6 @@ Cleanup timers wait briefly for each other (see `txn.queries.timers`).
 Due times are compared with the shard's clock, not the system clock, which may have jumped.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from tallymq.service.core.alarm import Alarm

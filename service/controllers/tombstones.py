@@ -3,8 +3,6 @@
 The metadata shard goes last, once all others have: until then its tombstones tell a shard that was away what to remove.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from operator import attrgetter

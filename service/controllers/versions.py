@@ -3,8 +3,6 @@
 A version cannot wait for its first command, because a node may be down by then, and some versions have no command.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from tallymq.service.core.alarm import Alarm

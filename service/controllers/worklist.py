@@ -1,7 +1,5 @@
 """Tracks the topics and groups that a controller has yet to look at, so that one change costs no scan of all."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tallymq.service.core.host import Shard

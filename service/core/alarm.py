@@ -4,8 +4,6 @@ Most controllers are an `Alarm`: a component that runs one function whenever it 
 failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol

@@ -1,7 +1,5 @@
 """What every front is given."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tallymq.service.core.access.authorizer import Principal

@@ -1,7 +1,5 @@
 """A mapping for what is useful to remember, and safe to forget."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 

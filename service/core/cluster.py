@@ -1,7 +1,5 @@
 """This node's view of the cluster: its shards and their leaders, the other nodes, and the topics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The administrative call that the current task serves, for the audit log."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Protocol
 

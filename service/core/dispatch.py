@@ -10,8 +10,6 @@ proposed (`core/produce/frames.py`), which both paths share. The servers' own ca
 exchanging quota usage, have no client, and are registered on the link (`core/forwarding/rpc.py`) without a row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The errors of the core: `Refused`, its mapping from other exceptions, and the page that lists all errors."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Collection
 

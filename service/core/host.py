@@ -1,7 +1,5 @@
 """The interfaces through which the service uses the node's Raft host and its shards."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol

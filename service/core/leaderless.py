@@ -1,7 +1,5 @@
 """Tracks how long shards have had no leader and nodes have been disconnected, as seen by this node."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.service.core.errors import shards_text

@@ -1,7 +1,5 @@
 """The lifetime of calls: their deadlines, and the graceful shutdown that rejects new ones and finishes the rest."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

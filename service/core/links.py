@@ -4,8 +4,6 @@ A node is *running* if this node or one of its peers is connected to it. A link 
 no connection, and *cut* once it has been missing for `CUT_MS`. So a dead or fully isolated node causes no cut link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ metadata shard has recorded a version yet, which `are_formats_known` tells:
   cannot tell, so a hold counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """The handlers of routing, produce and fetch, for the shards that this node leads."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

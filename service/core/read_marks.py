@@ -3,8 +3,6 @@
 Nothing is replicated. A leader that has lost its marks only keeps messages for longer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple

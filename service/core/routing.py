@@ -1,7 +1,5 @@
 """Tells clients which nodes exist, which of them lead the shards, and which shards hold a topic's queues."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tallymq.proto.broker_logic.model import Route, ShardLeader

@@ -1,7 +1,5 @@
 """Events that a component announces without knowing who listens."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

@@ -1,7 +1,5 @@
 """Queries several shards concurrently, and tolerates those that fail."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any

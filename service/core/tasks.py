@@ -1,7 +1,5 @@
 """A set of tasks with one owner, such as a stream or a scheduler, and a wait with a time limit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress

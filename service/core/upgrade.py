@@ -10,8 +10,6 @@ While any node has the setting `hold_upgrades`, no shard goes beyond the version
 operator raises that (`admin.cluster.upgrades`).
 """
 
-from __future__ import annotations
-
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.txn.model.commands import RaiseVersion

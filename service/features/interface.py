@@ -1,7 +1,5 @@
 """What a feature declares to the server, and what the server gives it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module

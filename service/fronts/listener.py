@@ -1,7 +1,5 @@
 """The TCP ports of an optional front: binding, TLS, and the limit of connections."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence

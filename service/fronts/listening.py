@@ -1,7 +1,5 @@
 """What listeners share: checking their address and explaining a failure, and their TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

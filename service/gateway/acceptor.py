@@ -1,7 +1,5 @@
 """A node's end of the links: authenticates gateways on the client port and gives each a `Backend`."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

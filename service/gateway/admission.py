@@ -4,8 +4,6 @@ A gateway asserts the principals of its clients. It therefore needs a gateway ce
 the node already lets any anonymous client do everything. Both hellos are MessagePack maps, so fields may be added.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from cryptography import x509

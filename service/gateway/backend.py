@@ -1,7 +1,5 @@
 """What a node does for one linked gateway: it serves forwarded calls, routes and check sessions, and nothing else."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

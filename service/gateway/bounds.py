@@ -4,8 +4,6 @@ The core relies on those ranges: a value that does not fit a state key would sto
 parameter or field has the range of the protobuf fields with its name, or that of a uint64 if there is none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any

@@ -4,8 +4,6 @@ It dials the address that a node advertises. While any node has no link, it also
 belongs to whichever node answers, so the nodes may be reachable only through a load balancer or port mappings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

@@ -3,8 +3,6 @@
 The answers also say which nodes are running. The polls say to which of those the gateway's link is cut, for health.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping

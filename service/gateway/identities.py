@@ -1,7 +1,5 @@
 """How the clients of a gateway get their principals: a node verifies credentials, and believes only some gateways."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 

@@ -4,8 +4,6 @@ A gateway with a certificate runs the peers' mutual TLS inside the stream. That 
 every frame, whether or not the client port has TLS and whatever proxy lies in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable

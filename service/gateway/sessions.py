@@ -4,8 +4,6 @@ The held session ends with the link. If the node goes away, the gateway asks ano
 open. Checks and answers that are lost on the way cost time only, because checks repeat until they are answered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress

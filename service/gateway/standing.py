@@ -1,7 +1,5 @@
 """A gateway's `Standing`. It has no policy, so it asks a node in the background, and delays no call for that."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from time import monotonic

@@ -1,7 +1,5 @@
 """Writes the log from a thread, so that a reader that stalls, such as a log shipper or a terminal, stops nothing."""
 
-from __future__ import annotations
-
 import os
 import select
 import threading

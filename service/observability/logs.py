@@ -5,8 +5,6 @@ debug is the detail of retries. `node` is always the node that writes the line; 
 shard passes `shard`, as `extra` in the standard library's logging, and gets its `term` here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import json

@@ -3,8 +3,6 @@
 The thread's CPU time over the same period tells our own work from a machine that gives the node no core.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import statistics

@@ -1,7 +1,5 @@
 """Prometheus metrics. Counters are updated where events happen; gauges are read at each scrape."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cache
 

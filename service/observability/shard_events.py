@@ -1,7 +1,5 @@
 """Logs when a replica stops serving or a shard stays without a leader, and when that ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Counts a node's messages by group and topic, and its write latency. An update costs a few calls per batch."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterator, Sequence

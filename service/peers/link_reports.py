@@ -3,8 +3,6 @@
 A node reports when its connections change, so a healthy cluster sends nothing.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from tallymq.proto import relay_pb2

@@ -5,8 +5,6 @@ whenever its leadership changes. A query is a function of a shard and some argum
 ReadIndex barrier, so the result includes every acknowledged write. The caller retries a lost query.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import struct

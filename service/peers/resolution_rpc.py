@@ -4,8 +4,6 @@ Resolve decides participants of cross-shard transactions, and inquire asks coord
 idempotent. A lost RPC is sent again, because the sender's shard keeps the pending work in its state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

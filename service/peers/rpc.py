@@ -3,8 +3,6 @@
 Nothing is retransmitted here: a caller that gets no reply retries.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Builds what identifies, authorizes and audits the callers of a node."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tallymq.service.auth.authority import signs_clients

@@ -1,7 +1,5 @@
 """Builds the handlers of the administrative operations."""
 
-from __future__ import annotations
-
 from tallymq.service.auth.authority import Authority
 from tallymq.service.auth.join_identity import join_identity
 from tallymq.service.bootstrap.peer_setups import PeerSetups

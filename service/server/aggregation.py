@@ -1,7 +1,5 @@
 """Combines the metrics (with a `node` label) and the health of several nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -1,7 +1,5 @@
 """The lines that a starting node prints: its warnings, and that it is ready or what it is waiting for."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

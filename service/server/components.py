@@ -5,8 +5,6 @@ before the data directory is opened. The fronts come last, so that they drain th
 still runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Builds the controllers of a node, and subscribes them to the events that give them work."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

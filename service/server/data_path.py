@@ -1,7 +1,5 @@
 """Builds what stores, checks and delivers messages on the shards that a node leads."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

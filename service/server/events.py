@@ -1,7 +1,5 @@
 """What happens on a node, for its parts to subscribe to."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tallymq.service.core.host import Shard

@@ -3,8 +3,6 @@
 A node looks for a feature's keys at startup, and whenever the metadata or its leader changes.
 """
 
-from __future__ import annotations
-
 from contextvars import Context
 from functools import partial
 

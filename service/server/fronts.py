@@ -1,7 +1,5 @@
 """The fronts of a node or gateway: those that every server has, and those of the features that its settings enable."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import replace

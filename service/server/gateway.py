@@ -1,7 +1,5 @@
 """One gateway: binds its ports, links to the nodes, then serves the same fronts as a node. It writes no file."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

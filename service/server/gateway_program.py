@@ -1,7 +1,5 @@
 """What `tallymqd --gateway` does."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from contextlib import suppress

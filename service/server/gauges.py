@@ -1,7 +1,5 @@
 """The gauges of a node, computed when metrics are scraped: shards, disk, log and clients."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Mapping

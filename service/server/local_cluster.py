@@ -4,8 +4,6 @@ DATA/node-1 ...     the data directory of each node, with its node.toml, which i
 DATA/certificates   a certificate authority and each node's peer certificate
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """One node: binds its ports, starts the Raft host, then serves. It drains, then stops in reverse order."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """What `tallymqd` does for a node. Only this part of the program loads Raft and RocksDB."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The limit on open files. Each client connection takes one, and the store must never run out."""
 
-from __future__ import annotations
-
 import resource
 from contextlib import suppress
 

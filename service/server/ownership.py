@@ -1,7 +1,5 @@
 """Names the file of a data directory that the node's user cannot use, and its owner. A restore as root leaves such."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from pathlib import Path

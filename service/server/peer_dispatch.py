@@ -1,7 +1,5 @@
 """Dispatches the messages of other nodes' services to the local components."""
 
-from __future__ import annotations
-
 import structlog
 from google.protobuf.message import DecodeError
 

@@ -1,7 +1,5 @@
 """Check the settings against this machine without changing anything: before every start, and for `--check`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a node, a gateway and the supervisor share: exit codes, the event loop, console output and signals."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

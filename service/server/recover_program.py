@@ -4,8 +4,6 @@ Give it the settings that the node starts with. Without --accept-data-loss it on
 See docs/runbooks/lost-majority.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 For several nodes, run it on one of them first. It prints the options for the others.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """What a node and a gateway share: their fronts and metrics, from binding the ports to draining and stopping."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from typing import Any

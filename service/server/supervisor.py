@@ -6,8 +6,6 @@ supervisor; see `supervised.py`.
 Each node exits when its standard input closes, which works on every system, unlike a parent-death signal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

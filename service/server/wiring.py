@@ -1,7 +1,5 @@
 """Builds the service of a node on top of a Raft host."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """A small real gRPC server with canned replies, for testing the CLI's output and exit codes."""
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Fixtures that run the CLI as a user does, and capture its output and exit code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Canned replies that several tests share."""
 
-from __future__ import annotations
-
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
 

@@ -1,7 +1,5 @@
 """`tallymq cluster health` detects each problem on its own in an otherwise healthy cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Ctrl-C in a real process, during the CLI's imports and during interpreter shutdown."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -88,4 +86,4 @@ def test_few_modules_are_imported_before_ctrl_c_is_handled() -> None:
     )
     # pip's launcher script imports `re` first. Python has loaded `os` by then, and `atexit` is built in.
     ours = ["_base", "_base.extensions", "_base.process_one", "cli", "cli.exits", "cli.interruption"]
-    assert ran.stdout.split() == ["__future__", "tallymq", *(f"tallymq.{name}" for name in ours)]
+    assert ran.stdout.split() == ["tallymq", *(f"tallymq.{name}" for name in ours)]

@@ -1,7 +1,5 @@
 """`tallymq node`, `tallymq shard` and `tallymq cluster health` against real nodes, of which one is stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

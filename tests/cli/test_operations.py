@@ -1,7 +1,5 @@
 """`tallymq node add|remove|replace`, `shard transfer` and `operation` print a plan, then progress."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

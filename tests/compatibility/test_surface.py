@@ -33,6 +33,8 @@ from tests.support.paths import ROOT
 from tests.support.releases import LATEST_RELEASE, RELEASES
 
 SURFACES = recordings("surface.json*")
+ONLY_UNDER_LOAD = "output `cluster rebalance --dry-run` $.steps[]"
+"""The recorder's cluster is idle, and so gets no new shards. `tests/cli/test_rebalance.py` checks those steps."""
 
 
 def load(path):

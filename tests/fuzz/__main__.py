@@ -3,8 +3,6 @@
 Failing inputs are saved in build/fuzz. Reproduce one with `python -m tests.fuzz TARGET --replay FILE`.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import multiprocessing

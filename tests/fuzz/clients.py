@@ -1,7 +1,5 @@
 """Fuzz targets for client requests."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Fuzz targets for data read from disk."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 import tempfile

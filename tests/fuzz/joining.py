@@ -1,7 +1,5 @@
 """Fuzz targets for the requests of a joining node and the untrusted replies that it receives."""
 
-from __future__ import annotations
-
 import base64
 from functools import cache
 

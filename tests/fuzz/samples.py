@@ -1,7 +1,5 @@
 """Build valid seed values from type annotations."""
 
-from __future__ import annotations
-
 from enum import Enum
 from types import UnionType
 from typing import get_args, get_origin, get_type_hints

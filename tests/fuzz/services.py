@@ -1,7 +1,5 @@
 """Fuzz targets for messages from another node's service."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import cache

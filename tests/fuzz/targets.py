@@ -1,7 +1,5 @@
 """All fuzz targets by name, with their seed inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

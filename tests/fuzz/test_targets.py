@@ -1,7 +1,5 @@
 """Every decoder in the server is exercised by the seeds of some fuzz target."""
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

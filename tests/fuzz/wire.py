@@ -1,7 +1,5 @@
 """Fuzz targets for data received on a peer link."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from itertools import product

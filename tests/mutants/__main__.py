@@ -4,8 +4,6 @@ The tests that caught one then run on the unmodified source, because a test that
 a timeout or a failed fixture that does not repeat, or a mutant that only fails on a name that no longer exists.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

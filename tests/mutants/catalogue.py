@@ -4,8 +4,6 @@ A mutant replaces a piece of source text that must occur exactly once in its fil
 catch it. `breaks` names the promises that it breaks; tests/promises.toml must list all of those tests for each.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

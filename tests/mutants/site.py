@@ -1,7 +1,5 @@
 """A copy of the project in which mutants are applied and tested."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

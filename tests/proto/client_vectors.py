@@ -4,8 +4,6 @@
 clients. The tests of the Python SDK and of the Go library compare their own results with the file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from pathlib import Path

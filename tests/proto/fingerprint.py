@@ -4,8 +4,6 @@
 data, so the test rejects it. An addition is compatible; record it with `python tests/proto/fingerprint.py`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

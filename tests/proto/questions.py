@@ -5,8 +5,6 @@ earlier versions ignore. Any other change breaks rolling upgrades, so the test r
 `python -m tests.proto.questions`.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import sys

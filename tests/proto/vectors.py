@@ -4,8 +4,6 @@
 checksum come from their own libraries. The tests compute them a second way.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import struct

@@ -35,8 +35,6 @@ node       put-node n1 [zone=a] [at=n1]; add-node n4 [token=secret] [lifetime=60
 operation  cancel N; end N done|cancelled|failed [text=why] (the entry that began it)
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 

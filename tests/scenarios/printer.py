@@ -1,7 +1,5 @@
 """The output format of state machine scenarios, with times relative to the start."""
 
-from __future__ import annotations
-
 from tallymq.txn.consumption.retry import REFUND_DUE_MS
 from tallymq.txn.model.answers import (
     DeadLetterInfo,

@@ -1,7 +1,5 @@
 """The commands of Raft scenario files, one per line. `raft/README.md` explains them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

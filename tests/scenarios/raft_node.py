@@ -4,8 +4,6 @@ Every promise to a peer is compared with what a power failure at that moment wou
 entry applied without a durable quorum, fails the scenario.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The output format of Raft scenarios. The entry `3@1 x` has index 3, term 1 and command x."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

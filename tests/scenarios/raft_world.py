@@ -1,7 +1,5 @@
 """The nodes of a Raft scenario, the messages in flight and the clock. Nothing happens without a command."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Run the Raft scenario files: blocks of commands, a line of dashes, and the expected output. See raft/README.md."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The commands of a block form one entry. `wait 5s` advances time and `show ...` q
 its own. Lines that begin with # are comments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Invalid admin requests for each call, and the malformed requests that every call rejects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from cryptography import x509

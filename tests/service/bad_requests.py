@@ -1,7 +1,5 @@
 """Invalid requests for each call, with the expected error names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

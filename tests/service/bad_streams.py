@@ -1,7 +1,5 @@
 """Streams with an invalid start, and the name of the error that ends each."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from google.protobuf.message import Message

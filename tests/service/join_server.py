@@ -1,7 +1,5 @@
 """A loopback server for the two calls by which a node joins, and the joining node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

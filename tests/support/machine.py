@@ -1,7 +1,5 @@
 """Run `tallymqd --processes N` and track its node processes."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """A fake peer that exchanges relay messages with the service of an in-process node."""
 
-from __future__ import annotations
-
 from tallymq.proto import relay_pb2
 from tests.support.service.running import Running
 from tests.support.waiting import until

@@ -1,7 +1,5 @@
 """The format of scenario files: blocks of commands, a line of dashes, and the expected output."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 DASHES = "----"

@@ -1,7 +1,5 @@
 """An in-memory shard that applies entries to a sorted dict."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 

@@ -29,7 +29,6 @@ from tests.support.view import Shard, SortedView
 
 PACKAGE = Path(machine.__file__).parent
 STANDARD = {
-    "__future__",
     "bisect",
     "collections",
     "contextlib",

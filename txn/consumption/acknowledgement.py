@@ -8,8 +8,6 @@ A range is accepted or rejected as a whole, except that a release gives back wha
 holds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

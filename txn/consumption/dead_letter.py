@@ -6,8 +6,6 @@ A dead letter keeps all the bodies of its Raft entry in the log. Compaction stor
 record and refers to the copy instead, so that the original entry can be reclaimed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -8,8 +8,6 @@ A cursor with unfinished messages or dead letters is first cleared in chunks, by
 gets new cursors, whose lease tokens derive from the time and therefore exceed all its earlier ones.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.consumption import provisional, read_ranges
 from tallymq.txn.consumption.in_flight import has_in_flight
 from tallymq.txn.consumption.replay_epoch import keep_epochs

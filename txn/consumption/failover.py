@@ -4,8 +4,6 @@ The group's position at this site follows its progress at the other site, and fe
 group fails over.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import growth, key_lock

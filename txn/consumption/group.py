@@ -1,7 +1,5 @@
 """Consumer groups and their settings."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

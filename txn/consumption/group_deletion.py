@@ -7,8 +7,6 @@ same name is not mistaken for the old one. Later, ForgetGroups removes the tombs
 index up to which it has carried out every deletion.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import provisional, read_ranges

@@ -1,7 +1,5 @@
 """A group's options, which an operator changes one at a time: for the whole group, or for one topic."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import departure, reset_log

@@ -11,8 +11,6 @@ therefore gives keys only to queue 2, and queue 1 only to queue 3. `QueueState.q
 `Split.queue_count` becomes 4. Queues 0 and 2 are a *family*, whose *root* is queue 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ Ranges never overlap, so the only range that can hold an offset is the first ran
 The ack watermark, the group's lowest unfinished offset, is the first offset of the first range.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -12,8 +12,6 @@ Blocked messages are stored as in-flight ranges with no lease and no due time, s
 `CursorState.behind` counts them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace

@@ -14,8 +14,6 @@ just got their key's lock, take turns with the *new* messages at the cursor. Eit
 so a fixed order would starve the other. The kind that is second in a lease gets what the first leaves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

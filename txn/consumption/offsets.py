@@ -12,8 +12,6 @@ a reset, commits are ignored until the consumer pulls from the new offset, becau
 from new ones.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ option or the queue reached the shard first. A provisional cursor counts for ret
 the group has no position yet, so its first consumer replaces the cursor and chooses where to start.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import MARK, CursorState, GroupState, Mark, QueueState

@@ -7,8 +7,6 @@ What a group has only passed over is still waiting for its receiver. So a short 
 with a filter, releases nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -9,8 +9,6 @@ Commands name dead letters by offset, and a redriven message that becomes a dead
 repeating a command is harmless.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from itertools import groupby

@@ -5,8 +5,6 @@ time, because the store skips tombstones one by one. Resuming misses nothing: no
 ends meanwhile writes only keys that the removal has not reached yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -9,8 +9,6 @@ reaches past the last redriven message, so it covers the later offsets of a mess
 may cover only some, so it is kept apart, and goes by the offset at which a message first stood.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 

@@ -5,8 +5,6 @@ at or above it count as never delivered. The old in-flight ranges and key locks,
 on, are then removed in chunks by a timer. The group cannot lease on the queue until they are gone.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

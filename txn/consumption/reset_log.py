@@ -4,8 +4,6 @@ One entry fixes the target offsets of all queues. Each shard's leader then appli
 begun completes without its caller.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import departure

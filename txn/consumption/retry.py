@@ -9,8 +9,6 @@ crashed the consumer. A suspect is leased alone until it is acknowledged, postpo
 A *postponed* message gets its attempt back too, but waits like a failed one, and keeps its key lock meanwhile.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import key_lock

@@ -6,8 +6,6 @@ The scan goes by offset, not by due time. Otherwise a message that fails again d
 again, and could lose all its attempts.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.consumption.group import find_cursor

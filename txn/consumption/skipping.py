@@ -4,8 +4,6 @@ A skipped offset enters no in-flight range and takes no key lock. Like an acknow
 towards neither the group's lag nor its hold on retention, and it blocks no later message of its key.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ The other group is not changed. Messages that were redriven for it stay in their
 inherits them (`in_flight.is_for`).
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import growth, key_lock, removal, unhandled

@@ -8,8 +8,6 @@ The ranges may differ between replicas, so no command's result may depend on the
 12 has not recorded them, and treats every offset that the group had passed by then as unhandled.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 

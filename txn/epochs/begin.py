@@ -1,7 +1,5 @@
 """Moves the states of all shards into a new epoch."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ restores both assumptions: the newest change that any shard has seen wins. A que
 record, so a deletion that only such queues have seen is reported, not finished.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 

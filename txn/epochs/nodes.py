@@ -1,7 +1,5 @@
 """The node registry and the layout of a new epoch."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

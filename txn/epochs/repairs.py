@@ -1,7 +1,5 @@
 """What beginning an epoch found and changed, for the operator."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

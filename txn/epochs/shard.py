@@ -1,7 +1,5 @@
 """Reads and edits the state of a stopped shard."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass

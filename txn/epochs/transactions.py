@@ -10,8 +10,6 @@
 | missing     | committed     | reported                                                                        |
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tallymq.txn.epochs.repairs import Repairs

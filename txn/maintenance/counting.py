@@ -1,7 +1,5 @@
 """Adds what a shard already stores to its usage counters, in chunks. `messages.usage` keeps them current."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

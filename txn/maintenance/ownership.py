@@ -8,8 +8,6 @@ These commands follow the metadata shard. One based on older metadata than an ea
 leader can neither reopen a queue that is being dropped nor recreate a dropped one at offset 0.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import growth, provisional

@@ -5,8 +5,6 @@ and then trims the queue. Each command does a bounded part of that and leaves a 
 abandoned or repeated. Half messages, held messages and dead letters refer to their bodies themselves, and stay.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

@@ -17,8 +17,6 @@ What relies on timestamps that never decrease is handled as follows after a step
   too (`queries.mirror_groups`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 A timer rechecks that its work is still due, so firing it again has no effect.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import offsets, reset

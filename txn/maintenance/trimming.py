@@ -5,8 +5,6 @@ watermark of a group with a position on the queue, so messages that are leased, 
 are kept. A dead letter keeps its own reference to its body, whatever the first offset is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -6,8 +6,6 @@ reference until its HalfState expires. In-flight messages need no reference of t
 their queue entries.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.model import keys
 from tallymq.txn.model.types import View
 

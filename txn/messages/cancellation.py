@@ -3,8 +3,6 @@
 A delayed message has no offset yet and is in no hold queue, so removing it affects no other message.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.messages import delayed_index, purged_ids, queue, usage

@@ -4,8 +4,6 @@
 only ever shortens a wait, so that the limits hold.
 """
 
-from __future__ import annotations
-
 WAIT_MS_MIN = 5_000
 WAIT_MS_MAX = 300_000
 INQUIRY_WAIT_MS_MAX = 3_600_000

@@ -10,8 +10,6 @@ The history has a fixed size: the number of checks, the first and last check tim
 consecutive unanswered checks, and the number of answers that left the batch in doubt.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.model import bits, keys

@@ -17,8 +17,6 @@ A FenceState trusts the participant's deadline, because limiting it by the shard
 doubt. It names the producer group and the principal, so a faulty producer can break only its own transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ retry or a former leader therefore cannot store a message twice. Replicated mess
 already in key order, and they are unordered relative to local transactions in doubt.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.messages import hold_queue, queue

@@ -1,7 +1,5 @@
 """Delayed records. Until its delivery time, a record has no offset and is in no hold queue."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.messages import delayed_index, hold_queue, placement, usage

@@ -6,8 +6,6 @@ told what happened.
 Stored data: the index exists from `REFUNDS_VERSION` on. A timer adds what was delayed before, a chunk at a time.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import MARK, DelayedId, DelayedState, Mark, Source

@@ -8,8 +8,6 @@ A rejection says only that this attempt stored nothing. An earlier attempt that 
 its record may have expired since.
 """
 
-from __future__ import annotations
-
 from zlib import crc32
 
 from msgspec.structs import replace

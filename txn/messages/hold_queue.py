@@ -10,8 +10,6 @@ Only keys with a message in doubt have a hold queue. Each hold queue is a range 
 queue slows no other command.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice

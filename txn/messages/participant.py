@@ -4,8 +4,6 @@ A participant is resolved only by the decision of the coordinator that the parti
 polls: it is in the inquiry queue for its coordinator's shard, ordered by the time of its next inquiry.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.messages import coordinator
 from tallymq.txn.messages.transaction import move_all
 from tallymq.txn.model import keys

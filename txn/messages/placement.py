@@ -14,8 +14,6 @@ The broker accepts every queue count that a topic has had, because rejecting an 
 pipelined frames. A queue for each priority keeps cursors and retention unchanged.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.model import bits, keys

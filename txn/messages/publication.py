@@ -1,7 +1,5 @@
 """Publishing: store a frame atomically, with each message visible at once or at its delivery time."""
 
-from __future__ import annotations
-
 from tallymq.txn.messages import delayed, frame, hold_queue, queue
 from tallymq.txn.messages.transaction import append_visible
 from tallymq.txn.model import bits

@@ -8,8 +8,6 @@ of their entries in `delayed_index`. Each such span has two keys:
   command share a timer, whose target is the queue id and the expiry time.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.messages import delayed_index
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft

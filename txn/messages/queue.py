@@ -4,8 +4,6 @@ A record gets its offset when it becomes visible, in log order, and offsets are 
 its delivery time (`delayed`) or behind another of its key (`hold_queue`) has no offset yet.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.messages import placement, usage

@@ -5,8 +5,6 @@ record is kept for the request's window and, if the frame was prepared, for as l
 only the request ids of its own frames.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.messages import frame, publication, transaction
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import PrepareEach, PrepareOnce, PublishEach, PublishOnce

@@ -9,8 +9,6 @@ deleted the rows that it shipped under lower tokens. So the shard remembers only
 long as the topic exists.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.messages import publication, queue, usage

@@ -9,8 +9,6 @@ No timeout decides a transaction: it stays in doubt until a decision arrives. A 
 `DECIDED_KEPT_MS`, so that repeated decisions can be answered, and then expires.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from msgspec.structs import replace

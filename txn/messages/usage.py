@@ -14,8 +14,6 @@ counters per tenant cover the bytes that the shares leave out:
 - *Remembered bytes* are kept only to answer retries: the bodies of decided half batches, and request ids.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import (

@@ -5,8 +5,6 @@ always remains that is not suspended and has a key that never expires. Repeating
 nothing.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.metadata import deletions, owners, versioning

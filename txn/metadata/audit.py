@@ -4,8 +4,6 @@ Changes and denials have separate limits. Each kind is divided into shares: by t
 action. At the limit, the oldest record of the largest share goes, so a flood displaces only its own records.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

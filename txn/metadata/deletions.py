@@ -4,8 +4,6 @@ Names are kept by *scope*: a tenant's subject for its users, "" for all other us
 own limit, so no tenant displaces the names of another.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.model import keys
 from tallymq.txn.model.access import Deletion, UserState
 from tallymq.txn.model.draft import Draft

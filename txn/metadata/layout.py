@@ -1,7 +1,5 @@
 """Stores the cluster's layout in the metadata shard. The proposer computes it; this module only orders the changes."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.metadata import operation

@@ -1,7 +1,5 @@
 """Mirror definitions in the metadata shard. Progress is stored with the queues, and survives a deletion."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.metadata import owners

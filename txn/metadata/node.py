@@ -17,8 +17,6 @@ leader reads the same desired state. Only nodes of the running operation are WAI
 again. A join token's secret is never stored, only its digest and the digest of the key that redeemed it.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.metadata import versioning

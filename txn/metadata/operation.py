@@ -17,8 +17,6 @@ Each phase has exactly one outcome, so an EndOperation that was proposed for an 
 An operation waits only for its own goal, so an unrelated dead node does not block it.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

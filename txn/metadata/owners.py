@@ -4,8 +4,6 @@ Both keep working without a credential. So they stop while their owner is suspen
 later user of that name does not revive them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

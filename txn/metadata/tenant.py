@@ -5,8 +5,6 @@ its subject has a record. A user has a record only while it has a quota. Each ne
 default quotas of its kind.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.messages import usage

@@ -6,8 +6,6 @@ is confirmed, which is final, and only then are queues dropped. So no queue is l
 transaction in doubt.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.model import keys

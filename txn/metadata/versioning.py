@@ -5,8 +5,6 @@ entry, as at any entry that is too new. A command that allows more than five nod
 (`node.admit`).
 """
 
-from __future__ import annotations
-
 from tallymq.txn.messages import delayed_index
 from tallymq.txn.metadata import owners
 from tallymq.txn.model import keys

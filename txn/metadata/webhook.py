@@ -1,7 +1,5 @@
 """Creates, changes and deletes webhooks, which only the metadata shard stores."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from msgspec.structs import replace

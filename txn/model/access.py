@@ -1,7 +1,5 @@
 """The values of access control: the mode, users, access keys and grants, as stored in the metadata shard."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from tallymq.txn.model.types import Struct

@@ -3,8 +3,6 @@
 Nodes exchange some of these structs in positional form, so a new field goes at the end and has a default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tallymq.txn.model.bits import full

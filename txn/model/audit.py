@@ -1,7 +1,5 @@
 """The records of the audit log."""
 
-from __future__ import annotations
-
 from tallymq.txn.model.types import Struct
 
 STARTED = "STARTED"

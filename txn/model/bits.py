@@ -1,7 +1,5 @@
 """Bit sets as Python integers, where bit p stands for record p, and their compact stored form."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 

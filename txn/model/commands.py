@@ -5,8 +5,6 @@ derives protobuf names from the class and field names here, so they must not cha
 in `versions.TABLE`.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from tallymq.txn.model.access import AccessKey, Grant

@@ -1,7 +1,5 @@
 """The write buffer for one entry. Reads through it see what the entry's earlier commands wrote."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

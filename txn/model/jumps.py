@@ -6,8 +6,6 @@ the other cases, so the skipped time never counts towards an age at which someth
 `maintenance.time_steps` records the jumps.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import ClockState, QueueEntry

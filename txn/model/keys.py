@@ -7,8 +7,6 @@ Other modules take keys apart only with the slices and functions of this one. Th
 which is the smallest key after `key`.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The cluster's layout: what operators have changed about its shards and nodes since it was created."""
 
-from __future__ import annotations
-
 from tallymq.txn.model.types import Struct
 
 

@@ -4,8 +4,6 @@ A *site* is a cluster, identified by its name. A *stream* is the unit of replica
 topic, an original queue with the queues that were split from it. A stream has the same number at both sites.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.model.types import Struct
 
 

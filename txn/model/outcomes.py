@@ -1,7 +1,5 @@
 """The results of commands. A rejection is an ordinary result; the state machine raises only on a bug."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from tallymq.txn.model.state import Redrive

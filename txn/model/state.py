@@ -1,7 +1,5 @@
 """The stored values of a shard, one struct per kind of key. Bit sets are packed with `bits.pack`."""
 
-from __future__ import annotations
-
 from tallymq.txn.model.mirror import Origin
 from tallymq.txn.model.types import (
     NO_OPTIONS,

@@ -3,8 +3,6 @@
 Values are immutable `msgspec.Struct`s. A bit set is a Python integer in which bit p stands for record p.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Protocol
 

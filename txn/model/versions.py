@@ -5,8 +5,6 @@ supports that version. An older member would ignore a field that it lacks, and d
 a command, or to a struct inside a command, needs a row in `TABLE` with a version that is not released yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import Any, NamedTuple, get_args

@@ -1,7 +1,5 @@
 """Webhooks, as stored in the metadata shard."""
 
-from __future__ import annotations
-
 from tallymq.txn.model.types import Struct
 
 

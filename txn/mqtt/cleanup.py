@@ -1,7 +1,5 @@
 """Deletes the MQTT state that is no longer needed."""
 
-from __future__ import annotations
-
 from tallymq.txn.model import jumps
 from tallymq.txn.model.commands import SweepMqtt
 from tallymq.txn.model.draft import Draft

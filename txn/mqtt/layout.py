@@ -3,8 +3,6 @@
 A *server* is one run of a node or gateway that serves MQTT, identified by a random number. It numbers its connections.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.keys import MQTT, NUMBER_BYTES, end_of
 from tallymq.txn.model.state import Mark

@@ -1,7 +1,5 @@
 """Retained messages: the last one of each MQTT topic name. They outlive the topic's retention, but not the topic."""
 
-from __future__ import annotations
-
 from tallymq.txn.metadata import versioning
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import RetainMqttMessage

@@ -3,8 +3,6 @@
 At most one connection holds a session, and only that one can change it. Progress and wills are opaque here.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.txn.messages import usage

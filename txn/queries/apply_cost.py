@@ -8,8 +8,6 @@ The leader splits the work by this estimate, and a split request that stops half
 part on the coordinator's shard cannot be split, so that part has a limit.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the half messages in doubt behind which decided messages of the same key wait."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from tallymq.txn.model import bits, keys

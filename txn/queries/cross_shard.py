@@ -1,7 +1,5 @@
 """Queries about cross-shard transactions: decisions to deliver to participants, and inquiries to coordinators."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from tallymq.txn.messages import coordinator

@@ -1,7 +1,5 @@
 """Estimates how much of the log a queue's dead letters keep. Only a shard with tenants counts that exactly."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

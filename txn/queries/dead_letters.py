@@ -1,7 +1,5 @@
 """Finds the groups that have dead letters, and selects a page of those on one queue."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 

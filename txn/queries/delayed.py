@@ -1,7 +1,5 @@
 """Lists the delayed messages of a shard's queues by delivery time, and measures them."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """Queries about a visible message: its offset, and its delivery status for each group."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Queries about a group's departure from a topic: what it would give up, and whether a shard has carried it out."""
 
-from __future__ import annotations
-
 from tallymq.txn.consumption import departure
 from tallymq.txn.consumption.group import present
 from tallymq.txn.model import keys

@@ -1,7 +1,5 @@
 """Queries about checks: which are due in each check queue, and how many go unanswered."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tallymq.txn.model import keys

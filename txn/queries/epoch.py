@@ -1,7 +1,5 @@
 """The epoch that every shard stores."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from tallymq.txn.model import keys

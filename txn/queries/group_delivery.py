@@ -3,8 +3,6 @@
 A redrive gives a message another offset, and its earlier one then looks acknowledged. Callers must look for that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import islice
 

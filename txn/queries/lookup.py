@@ -3,8 +3,6 @@
 A query reads one replica's state, as far as that replica has applied the log.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -10,8 +10,6 @@ No table of offsets would be exact: with mirrors in both directions, the two sit
 differently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The queues of a stream are merged by visible time, then by queue number, so a ta
 time. All messages from before a split come first, which preserves key order even if the shard's time has stepped back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import islice

@@ -1,7 +1,5 @@
 """Queries about nodes and node operations, on a view of the metadata shard."""
 
-from __future__ import annotations
-
 from tallymq.txn.metadata import node as registry
 from tallymq.txn.metadata import operation as node_operations
 from tallymq.txn.model import keys

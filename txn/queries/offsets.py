@@ -1,7 +1,5 @@
 """Queries for groups that consume by offsets."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tallymq.txn.consumption import growth, offsets

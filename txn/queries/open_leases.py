@@ -1,7 +1,5 @@
 """Lists a group's open leases on a queue, with the consumer that each was given to."""
 
-from __future__ import annotations
-
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import LeasedRange
 from tallymq.txn.model.draft import reading

@@ -1,7 +1,5 @@
 """Queries about what has become of each offset of a queue for one group."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

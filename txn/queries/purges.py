@@ -1,7 +1,5 @@
 """Queries about purges: what one would take from each group, and what earlier ones have removed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Queries about quotas, and about what counts against them on a shard."""
 
-from __future__ import annotations
-
 from tallymq.txn.maintenance import counting
 from tallymq.txn.messages import usage
 from tallymq.txn.metadata.tenant import TENANTS_MAX, USERS_WITH_QUOTAS_MAX

@@ -1,7 +1,5 @@
 """Lists the references that `messages.body` counts, so that the log can tell which batches of an entry are needed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from itertools import chain

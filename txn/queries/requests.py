@@ -1,7 +1,5 @@
 """Answers the retry of a request id from a shard's state, as its command would be answered."""
 
-from __future__ import annotations
-
 from tallymq.txn.messages.request import store_each, store_once
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import Prepare, PrepareEach, PrepareOnce, Publish, PublishEach, PublishOnce

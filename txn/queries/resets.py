@@ -1,7 +1,5 @@
 """Queries about resets: their plans, their progress and a group's log."""
 
-from __future__ import annotations
-
 from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.in_flight import watermark_of

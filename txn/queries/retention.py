@@ -1,7 +1,5 @@
 """Queries about what keeps a queue's messages beyond the topic's retention."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import takewhile
 

@@ -4,8 +4,6 @@ This follows from the node registry and its operations: a certificate with a nod
 before that name's previous holder left. A restore empties the registry, so it stores the revocations first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

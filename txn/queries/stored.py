@@ -1,7 +1,5 @@
 """Pages through every place in which a shard keeps messages, for a search that has no index."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tallymq.txn.messages import cancellation

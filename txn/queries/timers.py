@@ -6,8 +6,6 @@ timers share an entry. Otherwise a lone caller would cause a second entry for ea
 Such timers wait for up to a second, or until 64 are due. Leases, retries and delayed messages never wait.
 """
 
-from __future__ import annotations
-
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.state import Mark

@@ -1,7 +1,5 @@
 """Queries that list transactions, and find transactions and messages by id."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from tallymq.txn.messages import cancellation

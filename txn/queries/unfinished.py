@@ -4,8 +4,6 @@ A *head* is an unfinished message that waits for no other: it is leased, or has 
 holds its key's lock. The first message that was never delivered counts as a head too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple

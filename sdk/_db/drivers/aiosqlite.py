@@ -1,7 +1,5 @@
 """The adapter for aiosqlite: it runs the sqlite3 adapter on the connection's own thread."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable
 from typing import Any

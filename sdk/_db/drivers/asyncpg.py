@@ -1,7 +1,5 @@
 """The adapter for asyncpg."""
 
-from __future__ import annotations
-
 import functools
 from contextvars import ContextVar
 from typing import Any

@@ -1,7 +1,5 @@
 """What the adapters of the MySQL drivers have in common."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """The adapter for mysqlclient (the MySQLdb module), for MySQL and MariaDB."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """The adapters for psycopg 3, blocking and async."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

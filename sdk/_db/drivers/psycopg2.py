@@ -1,7 +1,5 @@
 """The adapter for psycopg2."""
 
-from __future__ import annotations
-
 import contextlib
 import weakref
 from typing import Any

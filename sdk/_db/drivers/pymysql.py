@@ -1,7 +1,5 @@
 """The adapter for PyMySQL: MySQL and MariaDB."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pymysql.connections import Connection

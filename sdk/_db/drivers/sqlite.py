@@ -1,7 +1,5 @@
 """The adapter for sqlite3."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from typing import Any

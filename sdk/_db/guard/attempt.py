@@ -1,7 +1,5 @@
 """Decides from the rollbacks of a handler or a task whether its attempt counts, fails, or runs again."""
 
-from __future__ import annotations
-
 import logging
 
 from tallymq._base.call_sites import CallSite

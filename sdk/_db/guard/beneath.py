@@ -1,7 +1,5 @@
 """Watches the driver's connection beneath an ORM, which programs use for COPY, procedures and other raw calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

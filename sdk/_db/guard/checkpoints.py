@@ -1,7 +1,5 @@
 """Checkpoints: the savepoints that the guard sets in place of the application's commits."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable

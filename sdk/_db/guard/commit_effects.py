@@ -5,8 +5,6 @@ these. PostgreSQL does not reveal a table's ON COMMIT clause, so it is recorded 
 cleanup that cannot be imitated is listed in `unknown`, and the guard then refuses the application's next statement.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

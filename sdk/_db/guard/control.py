@@ -4,8 +4,6 @@ Only what is recognised for certain is reported as transaction control or as a r
 write.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import itertools

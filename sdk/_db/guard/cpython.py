@@ -4,8 +4,6 @@ Two things cannot be assigned from Python: the attributes of a class that is wri
 method that is bound already, such as `self.commit = connection.commit`. This is the only module that changes them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import inspect

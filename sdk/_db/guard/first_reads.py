@@ -4,8 +4,6 @@ At REPEATABLE READ, InnoDB takes the transaction's snapshot at its first plain S
 therefore sees all that the lock's last holder has committed. In a group, an earlier call has taken the snapshot.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

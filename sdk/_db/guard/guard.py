@@ -1,7 +1,5 @@
 """Assembles a guard from its parts, takes it through the owner's steps, and finds the guard of a connection."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar

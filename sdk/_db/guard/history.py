@@ -5,8 +5,6 @@ tells its consumers about, and the two must commit together. Which change that i
 statements, so a rollback that may separate the two only logs a warning.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from dataclasses import dataclass

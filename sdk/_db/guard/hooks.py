@@ -1,7 +1,5 @@
 """The contract between the guard and the adapters, which hook the connections of their drivers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -4,8 +4,6 @@ A connection of a Python class gets a subclass for that time. For what a subclas
 may pass the same override twice: once in the subclass, and once in a routed method beneath it.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable, Mapping

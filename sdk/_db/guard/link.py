@@ -1,7 +1,5 @@
 """The guard's own access to the application's connection."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 PostgreSQL does not reveal the value that a local setting hides, so that value is read before the setting changes.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The messages of a guarded transaction, until its owner stores them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tallymq._db.guard.savepoints import Savepoints

@@ -1,7 +1,5 @@
 """What the owner of a transaction asks of its guard."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tallymq._base.settings import Settings

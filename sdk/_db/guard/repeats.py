@@ -1,7 +1,5 @@
 """Records what an ORM's listeners publish, so that the guard can refuse a message that they publish twice."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -7,8 +7,6 @@ these methods are *routed*: they look for an override of their connection, and o
 Programs rely on the routes, and no route may be added.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import inspect

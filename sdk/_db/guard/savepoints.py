@@ -5,8 +5,6 @@ Tracking may begin as late as the first message. A savepoint that was not seen i
 position is 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Self
 

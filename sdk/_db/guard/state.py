@@ -1,7 +1,5 @@
 """Whether a guarded transaction may still commit, and if not, why. The package's docstring draws the transitions."""
 
-from __future__ import annotations
-
 import enum
 import functools
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Checks the application's SQL on its way to the database: a statement passes, is replaced, or is refused."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable

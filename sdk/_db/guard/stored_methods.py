@@ -4,8 +4,6 @@
 forked worker copy the memory that it shares with its parent.
 """
 
-from __future__ import annotations
-
 import codecs
 import gc
 import itertools

@@ -4,8 +4,6 @@ The failure is kept in the list of the transaction's messages, so that rolling b
 together with the changes made before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tallymq._base.call_sites import call_site

@@ -1,7 +1,5 @@
 """The transaction as the application sees it: its commits, rollbacks and close() are imitated with checkpoints."""
 
-from __future__ import annotations
-
 from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.guard.attempt import Attempt

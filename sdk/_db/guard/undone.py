@@ -9,8 +9,6 @@ The guard sees most such rollbacks as they happen. On MySQL and SQLite, a block 
 SQLAlchemy and Django the client sees each error instead, which costs no statement.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import closing

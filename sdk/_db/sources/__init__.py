@@ -1,7 +1,5 @@
 """Connection sources, built from a URL, an engine, a pool, a session maker, or a function that connects."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from tallymq._base.extensions import load_extension

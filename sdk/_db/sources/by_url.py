@@ -1,7 +1,5 @@
 """Sources for database URLs, with whichever driver is installed."""
 
-from __future__ import annotations
-
 import importlib.util
 import re
 from collections.abc import Callable

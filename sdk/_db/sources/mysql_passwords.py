@@ -1,7 +1,5 @@
 """Passes a MySQL password that is not ASCII to PyMySQL and aiomysql."""
 
-from __future__ import annotations
-
 
 def sent_as_utf8(password: str) -> str:
     """Return the text that these drivers send as the password's UTF-8.

@@ -4,8 +4,6 @@ If the server offers no TLS, several drivers go on without it although the URL r
 mysqlclient with MariaDB's library. And PyMySQL 1.1 and aiomysql never use TLS that is only preferred.
 """
 
-from __future__ import annotations
-
 import functools
 import ssl
 import sys

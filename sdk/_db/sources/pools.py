@@ -1,7 +1,5 @@
 """Sources for the drivers' own pools."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import time

@@ -1,7 +1,5 @@
 """Where connections come from, and how they are returned."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The SQL that finds and ends a session which holds the rows of a blocked message."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 from tallymq._db.steps import Rows, Statement, number

@@ -12,8 +12,6 @@ Invariants:
       On PostgreSQL it may: see `_inbox.watermarks`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 

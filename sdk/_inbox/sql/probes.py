@@ -1,7 +1,5 @@
 """MySQL's queries that fail at once if another session holds a row that an insert needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from tallymq._db.steps import Statement

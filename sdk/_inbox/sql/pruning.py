@@ -8,8 +8,6 @@ The rows are found by walking the primary key. An index on offsets would slow ev
 it on a large table would block them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Nothing else survives when the data directories are deleted and the same commands are run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tallymq._shared.backup.storage import Storage

@@ -1,7 +1,5 @@
 """The error of all work on stored backups."""
 
-from __future__ import annotations
-
 
 class BackupError(Exception):
     """`name` is a row of the error table, and the text names the cause."""

@@ -4,8 +4,6 @@ Each side writes its own lock file before it looks for the other side's, so at l
 is not renewed expires, and the other side deletes it. Its holder then fails at its next renewal.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import threading

@@ -1,7 +1,5 @@
 """A manifest lists all chunks of one backup. Its file is JSON, with a format version and a checksum."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from datetime import UTC, datetime

@@ -8,8 +8,6 @@ The manifest's field `clock` lets `prune` leave a jump of the clock out of a bac
 Stored data: terms and indexes order only the backups that a version before 0.5.0 has dated in the future.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from collections.abc import Iterable, Sequence

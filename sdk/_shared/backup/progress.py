@@ -1,7 +1,5 @@
 """Reports how far a backup, a verification or a restore has come."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A chunk of bodies is reused if the needed indexes in its range, and the last of 
 alone would not do, because a restored cluster uses them again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import time

@@ -1,7 +1,5 @@
 """The places that hold backups: a directory, or a prefix in S3-compatible storage."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Notices about the clients' access keys and certificates that are in use although they expire soon."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tallymq._base.formats import time_text

@@ -1,7 +1,5 @@
 """Finds the shards that are damaged on too many replicas to elect a leader, and says how to recover them."""
 
-from __future__ import annotations
-
 from tallymq._shared.cluster.survey import Survey
 from tallymq.proto import admin_pb2 as admin
 

@@ -3,8 +3,6 @@
 A *problem* is an outage, or one failure away from an outage. A *notice* can wait.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """How a new machine joins a cluster."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import shlex

@@ -1,7 +1,5 @@
 """A group's lag, as the CLI and the console show it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from tallymq._base.formats import duration_text

@@ -1,7 +1,5 @@
 """What a missing link between two nodes, or from a gateway to a node, holds up, and what ends the wait."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 
 from tallymq._shared.cluster.survey import Answer, Survey, shards_text

@@ -1,7 +1,5 @@
 """Notices about nodes that are up but slow, or drained. A notice is a check, a subject, a message and an action."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ An operation names up to two nodes. `Operation.wants` is the node that must get 
 `Operation.unwanted` is the node that must lose all of its replicas. Replacing a node names both.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tallymq._base.formats import duration_text, plain_text, size_text, time_text

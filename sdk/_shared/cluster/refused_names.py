@@ -1,7 +1,5 @@
 """Notices about MQTT topic names whose messages are refused."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tallymq._base.formats import time_text

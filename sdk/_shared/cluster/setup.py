@@ -1,7 +1,5 @@
 """Notices about how the nodes are set up. Each is a check, a subject, a message and an action."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tallymq._base.formats import time_text

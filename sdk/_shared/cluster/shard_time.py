@@ -1,7 +1,5 @@
 """Compares the nodes' clocks with each shard's time, and with the clock of this machine."""
 
-from __future__ import annotations
-
 from statistics import median_high, median_low
 
 from tallymq._shared.cluster.survey import Survey

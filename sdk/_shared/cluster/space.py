@@ -3,8 +3,6 @@
 `unreceived` are the topics without groups that keep messages beyond their retention, because nobody has read them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from tallymq._base.formats import counted, duration_text, size_text

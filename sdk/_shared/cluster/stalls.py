@@ -1,7 +1,5 @@
 """What a survey says about groups that make no progress. A notice is a check, a subject, a message and an action."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from tallymq._base.formats import counted, duration_text

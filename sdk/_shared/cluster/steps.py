@@ -1,7 +1,5 @@
 """Reads the steps of a plan that changes the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

@@ -5,8 +5,6 @@ without them. A voter counts only if nothing is known against it, and if a later
 disk and has stored what was committed at the first.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Set
 

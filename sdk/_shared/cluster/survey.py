@@ -1,7 +1,5 @@
 """What every node of a cluster said about itself at one time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property

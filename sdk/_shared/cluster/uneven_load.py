@@ -1,7 +1,5 @@
 """Notices about nodes that are saturated or idle, with the step that would share the load."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tallymq._shared.cluster.setup import Notice

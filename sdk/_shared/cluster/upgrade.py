@@ -1,7 +1,5 @@
 """What a survey says about an upgrade. A notice is a check, a subject, a message and an action."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Set
 

@@ -1,7 +1,5 @@
 """What the loss of each zone would take, and the notices about zones."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Names the commands that would help with what a search has found."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

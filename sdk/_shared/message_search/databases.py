@@ -7,8 +7,6 @@ it deletes.
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """Lets one call search many small queues. A cluster may have thousands, and a call costs more than most of them."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice

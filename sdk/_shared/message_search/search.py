@@ -4,8 +4,6 @@ A search keeps the newest messages, up to its limit. It also keeps the oldest un
 `_Kind`, so that neither a backlog nor dead letters can hide the message that fails.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter

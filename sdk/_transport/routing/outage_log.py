@@ -1,7 +1,5 @@
 """Warns when no node of the cluster answers, because a caller that waits, or an idle consumer, sees no error."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """How the client reaches the nodes: each at its own address, or all through one forwarder."""
 
-from __future__ import annotations
-
 import logging
 import random
 from enum import Enum, auto

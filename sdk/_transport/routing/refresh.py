@@ -1,7 +1,5 @@
 """The background task that refreshes the routes. All callers share it, and it outlives those that stop waiting."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 

@@ -1,7 +1,5 @@
 """Sends route requests, and remembers which servers were asked and how they failed."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

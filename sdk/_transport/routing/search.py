@@ -4,8 +4,6 @@ The client moves only to a server that has shown that it reaches such a leader. 
 as in an election or without a majority, the client stays where it is, and looks less and less often.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

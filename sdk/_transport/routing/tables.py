@@ -1,7 +1,5 @@
 """What the client knows of the shards' leaders and of the topics. Nothing here does I/O."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Has the leaders of all shards capture their states at one instant."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Copies captured shards into a repository. Each node's next chunk is read while a thread stores the last one."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import threading

@@ -1,7 +1,5 @@
 """Takes a backup, and starts again if leaders change during the capture or a node fails."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """What a reconciliation has found so far, in a temporary SQLite file, so that memory stays constant."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Streams the rows of the user's query for the keys that were sent, in a read-only transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

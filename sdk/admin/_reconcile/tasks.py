@@ -1,7 +1,5 @@
 """Reads the tasks of a Celery queue. Only an `InboxTask` writes a row, so only that kind can count as lost."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -1,7 +1,5 @@
 """Plans the tenants, and the users with their keys, grants and quotas."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress

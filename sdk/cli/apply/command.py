@@ -1,7 +1,5 @@
 """`tallymq apply`: plan everything, show the plan, and run it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 So the commands' own parameters name and parse them, and a setting is known here by its parameter's name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager

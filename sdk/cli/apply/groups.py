@@ -1,7 +1,5 @@
 """Plans the consumer groups, and their topics."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Describes settings that lose messages and that no file names. They stay when a commit that set them is reverted."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """Looks at the groups that no file names. A revert may have removed one from the files, or a service was renamed."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Collection, Mapping, Sequence

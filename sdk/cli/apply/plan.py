@@ -1,7 +1,5 @@
 """The plan of `tallymq apply`: its steps, and how it is shown."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field

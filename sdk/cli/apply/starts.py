@@ -1,7 +1,5 @@
 """Plans where groups begin on the topics that are new to them. Once a group has a position, its `start` is ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Plans the topics."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from graphlib import CycleError, TopologicalSorter

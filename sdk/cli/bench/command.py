@@ -1,7 +1,5 @@
 """`tallymq bench`: measures a cluster on a temporary topic."""
 
-from __future__ import annotations
-
 import math
 import secrets
 import statistics

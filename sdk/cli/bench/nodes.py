@@ -1,7 +1,5 @@
 """Measures the CPU time that the nodes spend on the load of `tallymq bench`, for `tallymq plan`."""
 
-from __future__ import annotations
-
 from tallymq._shared.cluster.survey import Survey
 from tallymq.cli.command import Run
 from tallymq.cli.failure import Failure

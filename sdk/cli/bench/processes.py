@@ -1,7 +1,5 @@
 """The processes that offer the load of `tallymq bench`."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

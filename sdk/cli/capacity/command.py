@@ -1,7 +1,5 @@
 """`tallymq plan`: its options and its output."""
 
-from __future__ import annotations
-
 import math
 import re
 import textwrap

@@ -23,8 +23,6 @@ With R replicas and N nodes left after the loss of one:
 - A node receives its share. For the shards that it leads, it sends R - 1 replicas and one copy per group.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds how fast the nodes are: from the output of `tallymq bench`, or from a cluster's recent load."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, BinaryIO

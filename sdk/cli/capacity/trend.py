@@ -1,7 +1,5 @@
 """Extrapolates from a node's last hour when its disk and its CPU run out."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from datetime import timedelta

@@ -4,8 +4,6 @@ Each step states its result and not a difference, and a run keeps no state. So a
 plans from what it finds.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ that takes a busy shard passes a quiet one on, along a chain of nodes that leave
 Like that balancer, this module counts only the shards that have queues. It leaves the empty ones to the balancer.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Iterator

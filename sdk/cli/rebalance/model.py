@@ -1,7 +1,5 @@
 """A cluster as the planner sees it, and the estimate of each node's share of the work."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Plans the shards, queues and leaders that share a cluster's work evenly, and names what stands in the way."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Reads what the planner needs: where the shards are, the topics' traffic, and which topics may get queues."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter

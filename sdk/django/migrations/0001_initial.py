@@ -1,7 +1,5 @@
 """Creates the client's tables, with the SQL that `tallymq migrate` prints."""
 
-from __future__ import annotations
-
 from django.db import migrations
 
 from tallymq.databases.schema import table_names

@@ -1,7 +1,5 @@
 """Adds an outbox index to databases that were migrated before it existed."""
 
-from __future__ import annotations
-
 from django.db import migrations
 
 from tallymq.django.operations import MakeTables

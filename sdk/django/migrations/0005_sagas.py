@@ -1,7 +1,5 @@
 """Adds the tables of sagas to databases that were migrated before they existed."""
 
-from __future__ import annotations
-
 from django.db import migrations
 
 from tallymq.django.operations import MakeTables

@@ -1,7 +1,5 @@
 """The Django app that holds the table of tasks."""
 
-from __future__ import annotations
-
 from django.apps import AppConfig
 
 

@@ -1,7 +1,5 @@
 """The attempts that a worker is running, so that an orderly stop can tell them from those that a crash leaves."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

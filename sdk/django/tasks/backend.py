@@ -1,7 +1,5 @@
 """Enqueues tasks and reads their results."""
 
-from __future__ import annotations
-
 import bisect
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Finds the queues of backends with `"QUEUES": []`, which allows any name, and starts consumers for them."""
 
-from __future__ import annotations
-
 import logging
 import threading
 

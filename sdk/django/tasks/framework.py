@@ -1,7 +1,5 @@
 """The tasks framework of the project: the package django-tasks if it is an installed app, and else Django's own."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import django

@@ -1,7 +1,5 @@
 """The OPTIONS of a backend in settings.TASKS."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any

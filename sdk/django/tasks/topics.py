@@ -1,7 +1,5 @@
 """Creates the topics of task queues."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 

@@ -1,7 +1,5 @@
 """Runs tasks: one consumer for each queue, whose handler moves a task's row through its states."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """The one authorization decision. The permission of every operation asks `Authorizer.authorize`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

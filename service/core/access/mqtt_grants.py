@@ -1,7 +1,5 @@
 """What the pattern of a grant on MQTT topics means: a topic filter with `${client_id}` and `${username}`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

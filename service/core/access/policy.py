@@ -1,7 +1,5 @@
 """An immutable copy of the access state of the metadata shard, and what its grants mean."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Ends streams and long polls whose authorization has lapsed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Which arguments of a call the audit log shows. A new argument is left out until it is listed here."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Callable, Iterator, Mapping

@@ -4,8 +4,6 @@ A call that gets no further than validation, a redirect or a dry run has no effe
 command that would leave the metadata as it is.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tallymq.service.core.access.authorizer import Principal

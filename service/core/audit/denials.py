@@ -1,7 +1,5 @@
 """Aggregates denials, so that a node's memory and writes stay bounded however many there are."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextvars import Context

@@ -1,7 +1,5 @@
 """Takes this node's audit records to the metadata shard's leader, and holds them while that cannot store them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Connects the audit log to a node's operations and authorizer."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from tallymq.service.config.settings import ServerSettings

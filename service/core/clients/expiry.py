@@ -1,7 +1,5 @@
 """Remembers the access keys and client certificates that are in use although they expire soon."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Remembers the MQTT topic names whose messages were refused lately, for the node's report."""
 
-from __future__ import annotations
-
 import time
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """Who is connected to this server. A front adds a connection once it has identified the client."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter, defaultdict

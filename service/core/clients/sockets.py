@@ -1,7 +1,5 @@
 """Finds and closes the connections that gRPC has accepted. grpcio offers neither, so this goes by the open files."""
 
-from __future__ import annotations
-
 import os
 import socket
 import stat

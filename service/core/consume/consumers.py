@@ -3,8 +3,6 @@
 The node pushes messages to a subscription as far as its credit allows; a fetch pulls them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Holds the consumers' `ClaimGroup` calls on the metadata shard's leader. `group_claims` has their logic."""
 
-from __future__ import annotations
-
 import asyncio
 
 import structlog

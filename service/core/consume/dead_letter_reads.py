@@ -4,8 +4,6 @@ These leases are only in the memory of the shard's leader. After an election, th
 again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 

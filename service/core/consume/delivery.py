@@ -5,8 +5,6 @@ many dispatchers into one entry. A dispatcher runs while there are messages and 
 until the queue grows, a member gains capacity, or this node becomes the leader of the queue's shard.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

@@ -5,8 +5,6 @@ a `hold_filter` call open here, called a *hold* (`filter_holds`). Holds are not 
 changes until the holds have had time to arrive. A consumer never changes an operator's filter.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Tells the metadata shard's leader which filters the consumers of this node or gateway have subscribed with."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress

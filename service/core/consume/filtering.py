@@ -4,8 +4,6 @@ A group *rests* on a queue after a lease that skips every message. New messages 
 and one lease skips them all when the rest ends. A matching message, or any other work for the group, ends it at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

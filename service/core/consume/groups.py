@@ -5,8 +5,6 @@ a group at its first subscription. A group first seen in a fetch on another node
 needs it, and `controllers.reconcile` later adopts it into the metadata shard.
 """
 
-from __future__ import annotations
-
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard

@@ -4,8 +4,6 @@ Each node and gateway keeps one `watch_handler` call open here for each handler 
 Nothing is replicated: a new leader learns the handlers from the next calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 from weakref import WeakValueDictionary
 

@@ -1,7 +1,5 @@
 """Tells the metadata shard's leader which handlers the consumers of this node or gateway run (`handler_registry`)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

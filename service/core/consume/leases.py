@@ -1,7 +1,5 @@
 """Settles leases: acknowledge, negative-acknowledge, extend, release and postpone."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

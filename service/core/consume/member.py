@@ -1,7 +1,5 @@
 """A consumer as the dispatchers of its queues see it: its credit, and what is leased for it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Protocol

@@ -12,8 +12,6 @@ drop the repeats. A report has up to 16,384 ranges for each shard. A server that
 client. If that server fails itself, nobody knows what the client has received, and the lease has to expire.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 

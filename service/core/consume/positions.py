@@ -1,7 +1,5 @@
 """Sets the offsets at which a consumer group starts on the queues of a topic, without leasing anything."""
 
-from __future__ import annotations
-
 import asyncio
 
 import structlog

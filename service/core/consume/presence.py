@@ -3,8 +3,6 @@
 The metadata leader asks every node for this before it lets an abandoned group expire, and for the health checks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Lets the dispatchers of a group on a priority topic lease in the order of their priorities."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Protocol
 from weakref import WeakValueDictionary

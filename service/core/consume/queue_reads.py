@@ -1,7 +1,5 @@
 """A leader's side of broadcast reads. Nothing is proposed or stored."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.proto.broker_logic.broadcast import (

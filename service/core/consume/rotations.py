@@ -4,8 +4,6 @@ A fetch takes what it can from the first queue or leader that has messages. One 
 two groups that fetch alternately would each begin only at every second place.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 ROTATIONS_MAX = 16_384

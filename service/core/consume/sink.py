@@ -1,7 +1,5 @@
 """Where a subscription puts the messages that it has leased."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

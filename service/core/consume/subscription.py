@@ -1,7 +1,5 @@
 """One push consumer, as the front that serves it sees it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Releases messages that were leased for a subscription or a fetch that ended before they were sent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence

@@ -7,8 +7,6 @@ A poller has no open call while it works on its messages, so it counts for as lo
 are told of these leases, because they lead the topic's other shards, or may come to lead this one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

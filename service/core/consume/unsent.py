@@ -7,8 +7,6 @@ memory together. While the limit is reached:
 - A consumer that has read nothing for `STALLED_S` is disconnected.
 """
 
-from __future__ import annotations
-
 UNSENT_BYTES_MAX = 128 << 20
 """The limit for all consumers of a node together."""
 SMALL_LEASE_BYTES = 64 << 10

@@ -1,7 +1,5 @@
 """Tells the pollers of other nodes and gateways when a fetch from this node may find something new."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -15,8 +15,6 @@ so it protects itself by granting credit only for handled messages.
 This module reads no clock. Times are seconds on any monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 

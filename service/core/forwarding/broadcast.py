@@ -4,8 +4,6 @@ A read first asks every leader whether it has anything after the cursor, and the
 another until its limits are reached. Offsets are the same on every replica, so a cursor outlives any leader change.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

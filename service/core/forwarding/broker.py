@@ -1,7 +1,5 @@
 """The interface of `Broker`, served for the whole cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -1,7 +1,5 @@
 """Lets a node list and close the connections of other nodes and of its gateways."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any

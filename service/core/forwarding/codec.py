@@ -4,8 +4,6 @@ Parameters and struct fields travel by name, and unknown names are ignored. So a
 with older nodes, and renaming one is not.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache

@@ -6,8 +6,6 @@ The first errors come quickly, because a balancer may send the client to this se
 A shard without any leader causes no error here: no other server could serve it, and health names it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Collection

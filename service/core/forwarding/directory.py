@@ -1,7 +1,5 @@
 """Where topics and shard leaders are, as far as this process knows. Any answer may be stale."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Protocol
 

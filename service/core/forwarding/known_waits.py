@@ -1,7 +1,5 @@
 """Remembers which leaders have told a principal to wait, so that its next batch can be refused before it is encoded."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from time import monotonic

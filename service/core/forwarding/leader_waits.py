@@ -1,7 +1,5 @@
 """Ends the waits of forwarded calls when their shard gets another leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

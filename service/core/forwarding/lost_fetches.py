@@ -1,7 +1,5 @@
 """Recovers the messages of a forwarded fetch whose leader may have leased them without returning them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager

@@ -9,8 +9,6 @@ Watching first costs one more round trip. But a long poll at each leader would l
 them, and the surplus would have to be released, at two Raft entries and with a change of order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Pushes the nodes and leaders that this server knows to its clients, so that they need not poll."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import NoReturn

@@ -8,8 +8,6 @@ The node gives up if that peer names a leader, or if the node reaches no majorit
 the peer, because clients have to handle the loss of a node anyway.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The calls and replies of one loop iteration share a message. Nothing is retransm
 the caller and cancels them at the callee. Cancelling a call cancels it at the callee too.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A subscription to all shards of a topic, fed by one fetch after another as the consumer's credit allows."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

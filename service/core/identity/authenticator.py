@@ -5,8 +5,6 @@ A wrong one fails the call in every mode. Any other header is ignored, because p
 behind them worked before there were credentials. Such a caller keeps its certificate's name, or is anonymous.
 """
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ Only the answers to failures wait. A valid credential is never held back, so one
 behind its load balancer. What makes guessing hopeless is the size of the secrets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 

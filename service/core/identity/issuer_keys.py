@@ -1,7 +1,5 @@
 """Keeps the public keys of the JWT issuer current, from a file or a URL."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads an issuer's public keys from a JWKS, a single JWK, or PEM public keys and certificates."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the JWT issuer's keys from a file or a URL."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

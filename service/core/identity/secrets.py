@@ -1,7 +1,5 @@
 """Encrypts the secrets of access keys that sign requests, under the keys in the file `secrets_key`."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Sequence

@@ -2,8 +2,6 @@
 the administrators' reserve. This only saves work. The node that serves a call still authorizes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Verifies the JWTs of the configured issuer."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import time

@@ -1,7 +1,5 @@
 """Checks access keys against a node's replica of the metadata shard, and JWTs against the configured issuer."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import time

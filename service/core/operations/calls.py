@@ -1,7 +1,5 @@
 """How operations are called: by their handlers, so that arguments and results keep their types."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, Concatenate

@@ -1,7 +1,5 @@
 """The permissions that rows share. Each is called with the authorizer and the call's arguments, and raises Refused."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Any
 

@@ -4,8 +4,6 @@ The error table cannot say that: a timeout is harmless for a commit, but the rep
 again unless it has a request id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Any

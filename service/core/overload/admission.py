@@ -1,7 +1,5 @@
 """Admits or rejects new messages: by their topic's pause, rate and tenant, and under overload by its class."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence

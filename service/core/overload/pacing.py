@@ -1,7 +1,5 @@
 """Holds back leases: to keep a group's rate, and under overload to slow consumers that read a backlog."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from time import monotonic

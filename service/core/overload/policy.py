@@ -4,8 +4,6 @@ As in CoDel, the signal is the *least* queueing delay of an interval. A burst or
 only a standing queue delays them all. Work is counted in messages, with a surcharge for large ones.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from tallymq.txn.model.types import TopicClass

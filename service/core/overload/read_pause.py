@@ -1,7 +1,5 @@
 """Slows the reading of a stream that ignores retry times, because even a rejected frame costs CPU time."""
 
-from __future__ import annotations
-
 from tallymq.proto.broker_logic.limits import Buckets
 
 REJECTIONS_PER_S = 10

@@ -1,7 +1,5 @@
 """Validates the frames of cross-shard transactions and builds their commands."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tallymq.proto.broker_logic.model import HalfFrame

@@ -1,7 +1,5 @@
 """Proposes decisions as one entry, or in chunks if they exceed the apply cost of one entry."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

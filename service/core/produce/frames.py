@@ -1,7 +1,5 @@
 """Validates frames and decisions, places them on a shard and proposes them."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Assigns identities to frames whose producers provide none."""
 
-from __future__ import annotations
-
 from random import Random
 
 import xxhash

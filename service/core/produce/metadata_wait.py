@@ -5,8 +5,6 @@ waits only once for all its topics. If the waiting frames have reached their byt
 fails with METADATA_BEHIND.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.proto.broker_logic.batches import check_frame

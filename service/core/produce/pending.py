@@ -1,7 +1,5 @@
 """A proposal in flight, as a front sees it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol

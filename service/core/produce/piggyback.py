@@ -4,8 +4,6 @@ A separate lease would cost every replica a second group commit and would delay 
 commit. Sometimes a piggybacked lease finds nothing, because the frame was a duplicate or the state machine rejected it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Clients retry when a shard is slow, so a command for each retry would slow it fu
 deduplicates whatever is proposed: missing a retry here costs a command, and never stores a message twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.proto.broker_logic.model import Frame

@@ -1,7 +1,5 @@
 """Handles a batch whose producer and this node disagree about the number of its topic's queues."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.proto.broker_logic.model import Frame

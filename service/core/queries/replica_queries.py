@@ -5,8 +5,6 @@ arguments and results must be serializable. Each reads the shard at one point in
 a lot and yield in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Finds the consumer groups of a topic over all its shards: all of them, or those that hold back retention."""
 
-from __future__ import annotations
-
 from tallymq.proto.broker_logic.topics import HOLDERS_MAX, RetentionHolder, holders_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard

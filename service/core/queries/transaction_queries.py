@@ -3,8 +3,6 @@
 Bit sets of records are sent as bytes, because a 16,384-bit number has more digits than Python will parse.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Polls for conditions on shards. Changes on a shard that another node leads cause no local notification."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 

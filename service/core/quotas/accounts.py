@@ -1,7 +1,5 @@
 """Puts the quotas of tenants and users together with their usage, which only the metadata leader knows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from time import monotonic
 

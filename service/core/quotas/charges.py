@@ -4,8 +4,6 @@
 command that stores nothing new, such as a decision, an acknowledgement or a deletion, is never rejected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from time import monotonic
 from typing import NoReturn

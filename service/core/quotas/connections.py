@@ -3,8 +3,6 @@
 A connection beyond the quota stays open, because it may carry decisions.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

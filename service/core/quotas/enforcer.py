@@ -1,7 +1,5 @@
 """Admits or rejects new messages by the rates and in-doubt quotas of their topics' tenant and of their producer."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from time import monotonic

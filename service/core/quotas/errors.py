@@ -1,7 +1,5 @@
 """The error for an exceeded quota."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tallymq.service.core.errors import Error, Refused

@@ -1,7 +1,5 @@
 """The gauges of tenants, which the metadata leader exports."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import nlargest
 

@@ -1,7 +1,5 @@
 """Sums up the usage that nodes report, and divides rates among them. Runs on the metadata leader; reads no clock."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Measures the stored bytes and transactions in doubt of tenants and users on the shards that a node leads."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Enforces the quota on topics, on the metadata leader."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

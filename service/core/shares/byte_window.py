@@ -1,7 +1,5 @@
 """A stream's part of the budget of request bytes. It is taken in steps, so most frames cost only a comparison."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The memory alarm: a server that nears its memory limit sheds load, so that the kernel does not kill it."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

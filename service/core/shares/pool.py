@@ -10,8 +10,6 @@ Up to its limit, a pool is first come, first served. Once it is full, two margin
 A holder is a tenant, all users without a tenant, or all anonymous callers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator

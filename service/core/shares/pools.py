@@ -1,7 +1,5 @@
 """The shared pools of one node or gateway, by name, and their metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric

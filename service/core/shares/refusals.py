@@ -5,8 +5,6 @@ about as rarely as one that waits, and a caller that waits repeats it when it wo
 matters because many patient callers of one principal cannot be told from one impatient caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from time import monotonic

@@ -1,7 +1,5 @@
 """Limits the work done in one iteration of the event loop, so that Raft heartbeats are sent on time under load."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable

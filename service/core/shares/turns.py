@@ -5,8 +5,6 @@ each starts only one call in an iteration. The loop then iterates faster, and a 
 behind all those of a busy one. The loop never idles while a call waits for its turn.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from time import monotonic

@@ -1,7 +1,5 @@
 """Runs the independent transactions of one call, each to its own result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

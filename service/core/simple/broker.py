@@ -1,7 +1,5 @@
 """The simple API, which the gRPC service `tallymq.v1.Broker` and the HTTP front translate."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial

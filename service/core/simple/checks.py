@@ -5,8 +5,6 @@ the stream watches the checks that its client has taken, and dismisses each once
 still in doubt then counts as unanswered, and is repeated with backoff.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Iterator

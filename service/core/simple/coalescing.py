@@ -3,8 +3,6 @@
 As in Nagle's algorithm, a call runs at once if none of its kind is in flight, and otherwise leaves with the next batch.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field

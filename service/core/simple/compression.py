@@ -1,7 +1,5 @@
 """Decompresses bodies for the clients of other protocols."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Receives a group's dead letters from all shards. See `consume.dead_letter_reads`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The deadlines of the frames that this server builds. A shard judges them by its own time, which may differ."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from tallymq.proto.broker_logic.errors import Refused

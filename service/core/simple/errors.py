@@ -1,7 +1,5 @@
 """Adapts errors to callers that know nothing of leaders and frames, and to calls that consist of several parts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Only the shard that stored a request remembers its id, so a retry must be placed
 and whatever has changed since. Without a layout, the only such queues are those that the topic was created with.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What a front passes to `SimpleBroker`, what it gets back, and the limits of both."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

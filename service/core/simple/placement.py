@@ -1,7 +1,5 @@
 """Chooses a queue for each message of a call, and packs the messages into frames."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

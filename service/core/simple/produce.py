@@ -5,8 +5,6 @@ frame has its own message id and is its own transaction. Concurrent decisions fo
 `send_one`, `prepare_reserved` and the transactions of a batch share frames although they have request ids.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial

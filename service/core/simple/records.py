@@ -1,7 +1,5 @@
 """Converts between messages and stored records."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from itertools import accumulate

@@ -6,8 +6,6 @@ For RocketMQ's push consumers, renewal ends after 30 s of silence, or with the T
 replicated: if the server dies, the lease expires.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import defaultdict

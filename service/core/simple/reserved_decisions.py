@@ -1,7 +1,5 @@
 """Applies what RocketMQ's senders and checkers say about a transaction, on either of their protocols."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import structlog

@@ -3,8 +3,6 @@
 Each record is placed as if it came alone. So a retry finds it, in any frame or alone.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any, NamedTuple
 

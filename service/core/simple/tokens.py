@@ -4,8 +4,6 @@ A token is `kind and version | numbers | names | checksum` in base64url without 
 cluster's name and detects damage and mix-ups. It is not a credential: the shard checks who may do what.
 """
 
-from __future__ import annotations
-
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from struct import Struct

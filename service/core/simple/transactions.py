@@ -1,7 +1,5 @@
 """Reads the transactions that a check asks about, with their messages, from the leaders of their shards."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

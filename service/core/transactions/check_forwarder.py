@@ -5,8 +5,6 @@ producer that any node can reach. Pending announcements are a set of session num
 the connection is. A lost check is simply sent again on its schedule.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

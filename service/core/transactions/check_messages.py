@@ -1,7 +1,5 @@
 """Builds transaction checks from a shard's state, and parses the checks that a peer forwards."""
 
-from __future__ import annotations
-
 import structlog
 
 from tallymq.proto import frames_pb2

@@ -5,8 +5,6 @@ had no session for the orphan grace period, any producer of its group is asked. 
 checked with growing backoff until it is decided.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ retried with exponential backoff. A shard without a leader therefore costs littl
 shards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """Reads half batches for the producers that answer their checks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct

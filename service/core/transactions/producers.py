@@ -4,8 +4,6 @@ A producer has sessions on several nodes, for failover. Checks use one session p
 this node. Sessions with capacity are kept in a ring, so that picking the next session needs no search.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

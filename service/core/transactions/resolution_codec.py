@@ -1,7 +1,5 @@
 """Converts resolve and inquire requests and their outcomes to and from peer messages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tallymq.proto import messaging_pb2, relay_pb2

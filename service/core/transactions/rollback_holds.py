@@ -4,8 +4,6 @@ A RocketMQ checker writes no fence row, so nothing stops the sender's database t
 check. While that transaction is still open, the checker finds no row and answers with a rollback.
 """
 
-from __future__ import annotations
-
 from tallymq.proto.broker_logic.model import Handle
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access.authorizer import Authorizer, Principal

@@ -3,8 +3,6 @@
 A node notices a connection that was lost in silence only by its keepalive, long after the checks were due.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

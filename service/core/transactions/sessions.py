@@ -1,7 +1,5 @@
 """The check sessions of the producers that are connected to this node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

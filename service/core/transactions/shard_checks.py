@@ -10,8 +10,6 @@ absent group costs little and is reported to operators.
 When a producer connects, a *rescan* of its queue finds the half batches that have backed off, and checks them at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

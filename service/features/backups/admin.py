@@ -5,8 +5,6 @@ nothing in between, so the captured states all existed at one instant. The pause
 not depend on it. See docs/decisions/backups.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The handlers of the Admin methods that `tallymq backup create` calls."""
 
-from __future__ import annotations
-
 from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb

@@ -1,7 +1,5 @@
 """The operations of backups. A backup reveals all messages and users, so each needs the right to manage access."""
 
-from __future__ import annotations
-
 from tallymq.service.core.operations.model import ANY_NODE, Audit, Operation, Table
 from tallymq.service.core.operations.permissions import manage_cluster
 from tallymq.service.features.backups.admin import BackupAdmin

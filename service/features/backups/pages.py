@@ -1,7 +1,5 @@
 """Reads an exported shard in pages, with pauses that leave most of a busy event loop to clients."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import time

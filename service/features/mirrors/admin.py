@@ -1,7 +1,5 @@
 """Create, describe and delete mirrors, at their target."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ read. If the source has a different time at that offset, the mirror continues at
 that the restored cluster's clock is not behind the last replicated message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass

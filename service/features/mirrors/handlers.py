@@ -1,7 +1,5 @@
 """The handlers of the Admin methods for mirrors."""
 
-from __future__ import annotations
-
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.operations.calls import Calls

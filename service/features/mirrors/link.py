@@ -4,8 +4,6 @@ It connects only to the configured servers, which forward each call to the leade
 gateways or a load balancer, and cannot redirect the mirror, with its credential, to another address.
 """
 
-from __future__ import annotations
-
 import grpc
 from google.protobuf.message import Message
 

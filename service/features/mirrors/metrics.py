@@ -1,7 +1,5 @@
 """The metrics of mirrors. Every node exports them, so that an alert sees the counter rise from 0."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The requests and replies between a mirror's target and source, its status, and its credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The operations of mirrors, at their target and at their source."""
 
-from __future__ import annotations
-
 from tallymq.service.core.operations.model import ANY_NODE, METADATA, RECHECKS, SHARD, Audit, Operation, Table
 from tallymq.service.core.operations.permissions import describe_cluster, manage_cluster
 from tallymq.service.features.mirrors.admin import MirrorAdmin

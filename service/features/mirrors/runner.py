@@ -1,7 +1,5 @@
 """Runs a copier for each mirrored stream on the shards that this node leads, and reports their progress."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Serves the reads of mirrors at their source. It stores nothing for them, so a slow target has no effect here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Validates the definition of a mirror before anything connects to its source."""
 
-from __future__ import annotations
-
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key

@@ -1,7 +1,5 @@
 """Converts the structs of mirrors to and from the messages of admin.proto that have the same field names."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, get_args
 

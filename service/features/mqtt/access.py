@@ -6,8 +6,6 @@ against it, and only then calls the core with `Principal.over_mqtt`.
 Only that server knows the client ID. Nodes trust its check, since it could act as any client anyway.
 """
 
-from __future__ import annotations
-
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.access.mqtt_grants import Filters
 from tallymq.service.features.mqtt.store import Grants

@@ -1,7 +1,5 @@
 """Lists and deletes what MQTT clients have stored: sessions and retained messages."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX

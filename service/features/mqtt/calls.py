@@ -1,7 +1,5 @@
 """Calls to the `MqttStore` of the metadata shard's leader, and retries for work that has no caller to fail."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import lru_cache

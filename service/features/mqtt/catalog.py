@@ -1,7 +1,5 @@
 """Maps the first level of an MQTT topic to the topics that a principal may use, and reads single messages of them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator, Mapping
 from functools import partial
 

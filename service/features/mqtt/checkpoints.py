@@ -1,7 +1,5 @@
 """Saves the progress of a persistent session. Concurrent requests share one command."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

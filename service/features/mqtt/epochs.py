@@ -1,7 +1,5 @@
 """Carries a stored session into a new epoch, in which new messages reuse the offsets of lost ones."""
 
-from __future__ import annotations
-
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core

@@ -5,8 +5,6 @@ the topic's end. Readers that are behind, after a reconnect or because their cli
 merge with the first when they catch up. A reader that gets no message costs no work: its position is that of its scan.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

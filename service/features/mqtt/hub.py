@@ -4,8 +4,6 @@ One long poll at the metadata shard's leader serves them all. It shows that this
 takeovers and of changed topics and grants.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import secrets

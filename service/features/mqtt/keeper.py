@@ -1,7 +1,5 @@
 """On the metadata shard's leader: ends the MQTT connections of dead servers, publishes wills, and expires state."""
 
-from __future__ import annotations
-
 import asyncio
 from time import monotonic
 

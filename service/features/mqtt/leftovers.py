@@ -3,8 +3,6 @@
 Nobody can resume them, because their IDs are never used again. But they would count against a quota until they expire.
 """
 
-from __future__ import annotations
-
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.features.mqtt.store import session_id
 from tallymq.txn.metadata import deletions

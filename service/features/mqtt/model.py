@@ -1,7 +1,5 @@
 """The values that the MQTT front and the core exchange, and what a session stores."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from msgspec import Struct, field

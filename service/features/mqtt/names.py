@@ -1,7 +1,5 @@
 """MQTT topic names and filters: their syntax, their matching, and the name of a stored message."""
 
-from __future__ import annotations
-
 import re
 
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX

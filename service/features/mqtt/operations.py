@@ -1,7 +1,5 @@
 """The operations that the servers of MQTT clients, and operators, call on the metadata shard's leader."""
 
-from __future__ import annotations
-
 from tallymq.service.core.access.authorizer import Action
 from tallymq.service.core.operations.model import FILTERS, METADATA, RECHECKS, Audit, Operation, Servers, Table
 from tallymq.service.core.operations.permissions import identified, may

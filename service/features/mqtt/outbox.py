@@ -4,8 +4,6 @@ QoS 2 holds across servers because two facts are saved before the client can act
 its PUBLISH, and the client's PUBREC before the PUBREL.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ The retained copy comes last, so that a refused publish changes nothing. A reser
 The two are on different shards, and almost every refusal comes from the topic. A new subscriber may get both.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Tells operators of refused messages, since a device seldom can: MQTT 3.1.1 does not even give it the reason."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ A message is retained after its publish has succeeded. A new subscriber whose po
 miss both, so its read of the retained messages waits for the reservations that exist by then.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import NamedTuple

@@ -5,8 +5,6 @@ before the publish, and drops it before PUBCOMP. A connection's QoS 2 messages a
 order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import defaultdict

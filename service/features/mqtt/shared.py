@@ -1,7 +1,5 @@
 """Shared subscriptions. Each is a consumer group, whose members lease messages and skip those outside the filter."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What the metadata shard's leader does for the nodes and gateways that serve MQTT."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Callable

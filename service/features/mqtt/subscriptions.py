@@ -1,7 +1,5 @@
 """Connects the subscriptions of one session to their sources, and passes the messages to its outbox."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager

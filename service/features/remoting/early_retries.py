@@ -7,8 +7,6 @@ finished too. All this is in memory: whenever something is in doubt or forgotten
 Losing this state costs duplicates, while replicating it would cost a second cursor.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tallymq.service.core.bounded import Bounded

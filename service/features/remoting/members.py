@@ -4,8 +4,6 @@ Every server with consumers of a group keeps a `report_members` call open. Nothi
 the members from those calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

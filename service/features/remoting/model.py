@@ -1,7 +1,5 @@
 """What a front and the shards' leaders exchange, and the protocol's fixed times."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from tallymq.proto.broker_logic.filters import Filter

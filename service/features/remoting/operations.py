@@ -1,7 +1,5 @@
 """The operations that the servers of remoting clients call on the shards' leaders."""
 
-from __future__ import annotations
-
 from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.operations.model import METADATA, SHARD, Operation, Table
 from tallymq.service.core.operations.permissions import may

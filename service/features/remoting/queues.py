@@ -1,7 +1,5 @@
 """A leader's side of consuming by offsets. Reading proposes nothing, except to renew the group's reservation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Create, describe, change and delete webhooks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from msgspec.structs import replace

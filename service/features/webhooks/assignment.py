@@ -4,8 +4,6 @@ No assignment is replicated. Leases keep deliveries correct even if two servers 
 what makes its concurrency limit and its circuit breaker hold for the whole cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

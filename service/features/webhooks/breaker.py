@@ -4,8 +4,6 @@ Both can look like a timeout or a 502. So such a failure counts as an attempt on
 before, and the endpoint has answered another request since. No clock is read here.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from tallymq.service.core.bounded import Bounded

@@ -3,8 +3,6 @@
 An undecided transaction is checked again with backoff and has no attempts to lose, so no circuit breaker is needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -4,8 +4,6 @@ Retries, dead letters, filters, rate limits and key order are the group's. Nothi
 cover only one request. A lease that expires is refunded: the server was at fault, not the message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

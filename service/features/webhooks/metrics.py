@@ -1,7 +1,5 @@
 """The metrics of the webhooks that run on this server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric

@@ -1,7 +1,5 @@
 """What the parts of a running webhook share: its endpoint, the endpoint's replies, and its status."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

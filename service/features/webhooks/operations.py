@@ -1,7 +1,5 @@
 """The operations of webhooks."""
 
-from __future__ import annotations
-
 import json
 
 from tallymq.service.core.access.authorizer import Action

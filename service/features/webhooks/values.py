@@ -1,7 +1,5 @@
 """Validates the URLs and secrets of webhooks. Both may hold credentials, so no error repeats them."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from contextlib import suppress

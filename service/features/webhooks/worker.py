@@ -1,7 +1,5 @@
 """Runs the webhooks that the leader of shard 0 assigns to this node or gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

@@ -1,7 +1,5 @@
 """The handlers of the Admin methods for users, grants and the authorization mode."""
 
-from __future__ import annotations
-
 from msgspec.structs import asdict, replace
 
 from tallymq.proto import admin_pb2 as pb

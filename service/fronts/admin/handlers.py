@@ -1,7 +1,5 @@
 """The handlers of proto/admin.proto. Each unpacks a request, calls one operation and encodes its result."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any

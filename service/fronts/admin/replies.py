@@ -1,7 +1,5 @@
 """Encodes the results of the administration use cases as the messages of proto/admin.proto."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Any
 

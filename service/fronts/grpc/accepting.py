@@ -5,8 +5,6 @@ thread and several loop iterations. The busier the loop, the fewer calls start p
 CPU-contended machine, while the rest wait in a queue that no metric shows.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Wraps handlers as gRPC methods: decodes requests, identifies the caller, counts calls and maps errors."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from functools import lru_cache

@@ -4,8 +4,6 @@ The wire format allows a singular field to occur twice, and parsers then disagre
 repetition, a request is exactly as long as its re-encoding. It is walked field by field only if the lengths differ.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any

@@ -4,8 +4,6 @@ Every method is registered with a stream of requests, which is the same on the w
 request, of up to 8 MiB, before the handler could look at the credential.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress

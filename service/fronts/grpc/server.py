@@ -1,7 +1,5 @@
 """The gRPC listener of a node. Every gRPC service shares its port, TLS settings, health checks and reflection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

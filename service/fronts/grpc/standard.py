@@ -4,8 +4,6 @@ The libraries' own handlers parse requests before our code runs and report malfo
 their servicers are used, and requests are decoded here, with the same checks as all others.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any

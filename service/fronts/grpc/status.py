@@ -1,7 +1,5 @@
 """Converts a `Refused` to a gRPC status with details."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, NoReturn
 

@@ -1,7 +1,5 @@
 """The routes for operators. Each is a row that maps a path to a method of proto/admin.proto."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 from contextlib import suppress

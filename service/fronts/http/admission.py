@@ -1,7 +1,5 @@
 """Bounds the API calls in progress, and the memory and time that their bodies take in both directions."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

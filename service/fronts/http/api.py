@@ -1,7 +1,5 @@
 """Serves the route tables and /openapi.json from the core."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from functools import cache, partial

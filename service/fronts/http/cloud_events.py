@@ -4,8 +4,6 @@ An event is stored the same way whichever mode it arrives in: its data is the bo
 `content-type`, and every other attribute is a header with the prefix `ce-`.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Joins the pages of the dead letter calls, which cover one queue each, so that one request usually does the job."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

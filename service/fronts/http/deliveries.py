@@ -1,7 +1,5 @@
 """Unpacks the deliveries of a browse or a search into single messages, for the API and the console."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Opens the HTTP listeners of a node, gateway or supervisor, and decides which of them serves the API."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Decides who may use the API: the TLS rules of the gRPC port, and defences against web pages in a browser."""
 
-from __future__ import annotations
-
 import hmac
 import re
 from urllib.parse import quote, unquote

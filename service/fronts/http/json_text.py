@@ -1,7 +1,5 @@
 """Reads JSON from requests and from stored bodies, with a limit on its depth."""
 
-from __future__ import annotations
-
 import re
 from array import array
 from itertools import accumulate

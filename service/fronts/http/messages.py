@@ -1,7 +1,5 @@
 """The two forms of a message in HTTP: a JSON object, or the bare body with everything else in headers."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterator, Sequence

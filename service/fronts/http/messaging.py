@@ -1,7 +1,5 @@
 """The routes that produce and consume. Each translates one call of `SimpleBroker`."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated, Any, Literal
 

@@ -1,7 +1,5 @@
 """Generates the OpenAPI 3.1 document from the route tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

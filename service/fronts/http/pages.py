@@ -1,7 +1,5 @@
 """The pages for operators, /metrics and /health. They need no credentials and close the connection."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Converts a `Refused` to an RFC 9457 problem document."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

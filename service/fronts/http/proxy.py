@@ -1,7 +1,5 @@
 """The API of the `--processes` supervisor, which has no core: it passes each call to one of its nodes."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Tells the supervisor who its callers are, so that it can apply shares. It has no policy, so it asks a node."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable

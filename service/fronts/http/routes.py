@@ -1,7 +1,5 @@
 """`Route`, one row of the tables that both serve the API and describe it, and the binding of a request to it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ aiohttp limits neither the number of connections nor the total size and duration
 logs a request that it cannot parse with a quotation from it. `Connection` adds the limits and replaces those answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

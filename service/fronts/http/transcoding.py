@@ -4,8 +4,6 @@ Unlike protobuf's own JSON mapping, it writes ids in hex as the CLI does, 64-bit
 lower-case words, and records in the readable form of the messaging routes. See `json_numbers` for large integers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from functools import cache

@@ -1,7 +1,5 @@
 """The gRPC service of proto/admin.proto."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from google.protobuf.message_factory import GetMessageClass

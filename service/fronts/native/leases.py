@@ -1,7 +1,5 @@
 """The requests about leases, which arrive as unary calls or on a Subscribe stream."""
 
-from __future__ import annotations
-
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.decoding import ranges_of
 from tallymq.proto.broker_logic.encoding import lease_reply

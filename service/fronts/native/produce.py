@@ -1,7 +1,5 @@
 """The Produce stream: pipelined frames come in, and replies go out in any order."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The WatchRoutes stream."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.proto import messaging_pb2

@@ -1,7 +1,5 @@
 """The gRPC services of the native API."""
 
-from __future__ import annotations
-
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core

@@ -1,7 +1,5 @@
 """The Session stream: transaction checks go out to a producer and its answers come in."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.proto import frames_pb2, messaging_pb2

@@ -1,7 +1,5 @@
 """The Subscribe stream: credit and requests about leases come in; deliveries and replies go out."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Sequence

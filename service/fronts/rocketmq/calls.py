@@ -1,7 +1,5 @@
 """Wraps handlers as gRPC methods: identifies the caller, decodes the request, and puts an error into the reply."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping

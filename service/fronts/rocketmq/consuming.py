@@ -1,7 +1,5 @@
 """Receiving and settling messages. A receipt handle is one letter for its kind, followed by the core's receipt."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ The message group is the key, and user properties are headers. What a record has
 that `OWN_HEADERS` lists, which other consumers see too.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Sequence

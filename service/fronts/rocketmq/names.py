@@ -1,7 +1,5 @@
 """Converts RocketMQ's resources to names: `orders` in the namespace `acme` is `acme/orders`."""
 
-from __future__ import annotations
-
 import re
 
 from tallymq.proto import rocketmq_pb2 as pb

@@ -7,8 +7,6 @@ lower half is the server's, which keeps message ids unique. A collision only sen
 The reserved group `TOPIC%rocketmq` is not a valid name, so no other client can prepare in it or receive its checks.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 

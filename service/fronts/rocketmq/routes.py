@@ -3,8 +3,6 @@
 Any server takes any call, so those endpoints always do, and the client can reach them even behind a load balancer.
 """
 
-from __future__ import annotations
-
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.service.core.api import Core
 from tallymq.service.fronts.rocketmq.calls import Call

@@ -1,7 +1,5 @@
 """Translates the selectors of both of RocketMQ's protocols to filters, whose own syntax is stricter."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

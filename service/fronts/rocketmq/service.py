@@ -1,7 +1,5 @@
 """The methods of apache.rocketmq.v2.MessagingService."""
 
-from __future__ import annotations
-
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.api import Core

@@ -1,7 +1,5 @@
 """The settings that a client gets in answer to its own, and then obeys."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

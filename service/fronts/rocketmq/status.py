@@ -1,7 +1,5 @@
 """RocketMQ's status codes, which travel in the reply rather than as the gRPC status."""
 
-from __future__ import annotations
-
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.fronts.grpc.status import NOT_DEFINITE

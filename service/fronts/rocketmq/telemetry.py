@@ -1,7 +1,5 @@
 """The Telemetry stream: it answers a client's settings, and carries the transaction checks of a producer's topics."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.proto import rocketmq_pb2 as pb

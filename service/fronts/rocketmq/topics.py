@@ -1,7 +1,5 @@
 """Creates a topic at its first use, for both of RocketMQ's protocols. The caller's grants and quotas apply."""
 
-from __future__ import annotations
-
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.api import Core

@@ -1,7 +1,5 @@
 """The handlers of the Broker service. Each decodes its request, calls `SimpleBroker` and encodes the result."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """A node that lost state says how to recover, and never suggests an old backup if peers depend on the node."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The safety invariants that every simulated cluster must keep."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Message, RequestVote, VoteReply

@@ -1,7 +1,5 @@
 """An in-memory log with group commits and power failures: the part of `raftlog.log.NodeLog` that Raft uses."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

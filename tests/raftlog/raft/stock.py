@@ -3,8 +3,6 @@
 Its transport extension point carries the messages, and its module's clock is replaced during a test.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 

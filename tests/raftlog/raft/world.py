@@ -1,7 +1,5 @@
 """A few nodes, a network and disks under virtual time. A seed determines the whole history."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """An in-memory leader and follower of one shard for snapshot tests. Either can crash at any step."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Scans through the empty-range cache are correct and do not rescan tombstones."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """RocksDB runs with our options, as its own LOG file reports them."""
 
-from __future__ import annotations
-
 import re
 
 from tallymq.raftlog.storage.rocks import RocksSettings, RocksStore

@@ -1,7 +1,5 @@
 """A client with a wrong clock works normally, because deadlines are computed in the service's time."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Handlers that take a dataclass or pydantic model by annotation, and those that must still get a Message."""
 
-from __future__ import annotations
-
 import functools
 import sqlite3
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Checks reach a producer that is connected to only one of three real nodes, whichever node leads."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The cluster CA signs only node certificates, with the same profile as `tallymq certs`."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`tallymqd` rejects a wrong peer certificate at startup, or both nodes log why they cannot connect."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

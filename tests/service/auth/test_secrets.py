@@ -1,7 +1,5 @@
 """Secrets never appear in a node's output, in JSON or terminal format, even on errors."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

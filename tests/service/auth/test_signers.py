@@ -1,7 +1,5 @@
 """Only a voter of the metadata shard that has the CA key can admit nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

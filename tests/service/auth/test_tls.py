@@ -1,7 +1,5 @@
 """TLS for clients: off, on, and with client certificates, whose names become principals."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Encoding and parsing join tokens."""
 
-from __future__ import annotations
-
 import hashlib
 import string
 

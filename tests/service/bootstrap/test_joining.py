@@ -1,7 +1,5 @@
 """A joining node sends its secret only to its own cluster, and can be killed at any step."""
 
-from __future__ import annotations
-
 import io
 import os
 import ssl

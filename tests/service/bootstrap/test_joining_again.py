@@ -1,7 +1,5 @@
 """Restarting a joined node with the same --join command."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from types import SimpleNamespace

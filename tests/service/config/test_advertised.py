@@ -1,7 +1,5 @@
 """A wildcard address is for listening: no client or peer is ever given one."""
 
-from __future__ import annotations
-
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2

@@ -1,7 +1,5 @@
 """Settings: defaults, precedence, and errors that name the setting's source."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Settings as people, editors and platforms write them give the same result as the clean form."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

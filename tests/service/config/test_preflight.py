@@ -1,7 +1,5 @@
 """`tallymqd --check`, and exit code 2 for every wrong setting."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Leader balancing: the decisions of one node, and a real cluster with a returning node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Dead letters are deleted after their retention time or by an operator, who deletes only those that were counted."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from itertools import count

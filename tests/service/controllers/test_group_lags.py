@@ -1,7 +1,5 @@
 """One node reports consumer lag, limited to the groups that lag most."""
 
-from __future__ import annotations
-
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2

@@ -1,7 +1,5 @@
 """What a node reads for one change, one request or an idle scan does not grow with the other topics and groups."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Joining with a token, replica placement and the end of operations, over the instant host."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The node registry records nodes and their addresses without endangering a rolling upgrade."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

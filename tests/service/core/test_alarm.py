@@ -1,7 +1,5 @@
 """Background work is retried after a failure, and a stream's tasks end with the stream."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -3,8 +3,6 @@
 A scan skips every tombstone written since the last one (`raftlog.storage.empty_ranges`), and blocks the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

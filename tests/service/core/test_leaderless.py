@@ -1,7 +1,5 @@
 """When a shard loses its quorum, queries name it and still return the other shards' results."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from copy import copy

@@ -1,7 +1,5 @@
 """Reads and writes of topics and groups are linearizable, and go through the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """With more nodes than the voter limit, all replicate the metadata, and its votes go to nodes that can use them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

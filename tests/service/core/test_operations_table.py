@@ -1,11 +1,10 @@
 """Every operation has a permission, which is checked first, and its row says what else its handler checks."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re
 import textwrap
+from annotationlib import Format, get_annotations
 from collections import defaultdict
 from contextlib import suppress
 from functools import partial
@@ -147,7 +146,7 @@ async def test_every_operation_is_authorized_before_it_validates_or_acts(instant
     monkeypatch.setattr(Authorizer, "authorize", deny)
     dispatcher, caller, actions = instant.node.parts.broker.dispatcher, Principal("leia"), {}
     for row in [row for name, row in BY_NAME.items() if name not in FOR_SERVERS]:
-        _, _, *parameters = inspect.signature(row.handler).parameters.values()
+        _, _, *parameters = inspect.signature(row.handler, annotation_format=Format.STRING).parameters.values()
         required = {each.name: ARGUMENTS.get(each.annotation, ()) for each in parameters if each.default is each.empty}
         if is_forwarded:
             call = dispatcher.serve(row.name)[1]("peer", **row.bind([caller], required))
@@ -198,7 +197,7 @@ def requests_of(*kinds):
         name: found[1]
         for kind in kinds
         for name, function in inspect.getmembers(kind, inspect.isfunction)
-        for annotation in list(function.__annotations__.values())[:1]
+        for annotation in list(get_annotations(function, format=Format.STRING).values())[:1]
         if not name.startswith("_") and (found := re.fullmatch(r"pb\.(\w+Request)", annotation))
     }
 

@@ -1,7 +1,5 @@
 """With partial replication, adding or removing a node also moves other nodes' replicas, but never too early."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

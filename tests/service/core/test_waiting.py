@@ -1,7 +1,5 @@
 """A reply takes as few event loop iterations as possible, because each takes milliseconds on a busy node."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Every call rejects bad input with a named error and the right `definite` flag, and changes nothing."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import grpc

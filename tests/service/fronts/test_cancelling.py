@@ -1,7 +1,5 @@
 """A cancelled operation is reported as cancelled only once its steps are undone, except on nodes that are down."""
 
-from __future__ import annotations
-
 import pytest
 
 from tallymq.raftlog.membership import AddLearner, Remove

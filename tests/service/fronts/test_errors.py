@@ -1,7 +1,5 @@
 """The error table is complete, stable and the same for every kind of call."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

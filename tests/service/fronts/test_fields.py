@@ -1,7 +1,5 @@
 """The search for duplicate fields stops at the largest number of fields that a valid request can have."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import grpc

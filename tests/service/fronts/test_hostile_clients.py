@@ -1,7 +1,5 @@
 """The connections, streams and memory that a client can take from a node are bounded."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Publish, prepare, decide and route without faults, on the instant host and the real one."""
 
-from __future__ import annotations
-
 import asyncio
 
 import grpc

@@ -1,7 +1,5 @@
 """On every front, an error's hint, `retryable` flag and retry time hold for the call that was made."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Decisions travel with another request, and deliveries share a stream message."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """Health and reflection answer any bytes with a proper status, and log no server error."""
 
-from __future__ import annotations
-
 import logging
 from random import Random
 

@@ -1,7 +1,5 @@
 """The shipped alert rules use metrics that exist, and fire when they should."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

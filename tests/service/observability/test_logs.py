@@ -1,7 +1,5 @@
 """Log lines name their node, shard and term, and a failure to write one stops nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

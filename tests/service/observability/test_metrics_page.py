@@ -1,7 +1,5 @@
 """The metrics reference lists exactly what a node exports, with each metric's type and help text."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Shards without a local replica: leader announcements and peer queries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Leases, deadlines and checks use the log's time, so they work when a machine's clock is an hour off."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

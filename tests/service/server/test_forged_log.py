@@ -1,7 +1,5 @@
 """A client cannot inject lines into a node's log."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """On a full disk, a node reports the cause and rejects writes, and stored data stays intact."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import subprocess

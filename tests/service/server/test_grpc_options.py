@@ -1,7 +1,5 @@
 """gRPC channel options. grpcio ignores a name that it does not know, so a misspelt one has no effect and no error."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

@@ -1,7 +1,5 @@
 """`--processes N` derives its nodes from one set of settings, or rejects them and says what to do instead."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The server on macOS and Windows, both simulated on Linux."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """`tallymqd --processes 3` end to end: one command starts a cluster, and no process is left behind."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """`tallymqd` as a process: readiness, signals, exit codes, and a one-sentence error when it cannot start."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

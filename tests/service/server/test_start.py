@@ -1,7 +1,5 @@
 """Peer messages that arrive while a node is starting."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path

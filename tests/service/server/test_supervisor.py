@@ -1,7 +1,5 @@
 """The supervisor restarts a node process with backoff, unless its settings are wrong."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """Answers for the canned server: a healthy cluster, ways to spoil it, routes and a stored message."""
 
-from __future__ import annotations
-
 from tallymq._shared.cluster.health import Health
 from tallymq._shared.cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin

@@ -1,7 +1,5 @@
 """The result of a `tallymq` command that ran in this process, and a terminal for it."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Callable

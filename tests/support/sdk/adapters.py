@@ -1,7 +1,5 @@
 """A bank's sender and receiver for each database adapter. This module hides the differences between them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """One interface to a real node and to the in-memory broker, so that the same test runs on both."""
 
-from __future__ import annotations
-
 import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Iterator

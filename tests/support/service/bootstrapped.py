@@ -1,7 +1,5 @@
 """A three-node cluster as seen from its first node, on the instant host."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Transactions in doubt on a node in this process, the producers that answer their checks, and its clock."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fetches from a node in this process, and subscribes to it, at the wire level."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tallymq.proto import admin_pb2, messaging_pb2

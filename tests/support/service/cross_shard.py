@@ -1,7 +1,5 @@
 """Cross-shard transactions at the wire level."""
 
-from __future__ import annotations
-
 from tallymq.proto import messaging_pb2
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model.types import View

@@ -1,7 +1,5 @@
 """A node in this process that is one of three members, and the calls that change the members."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 import grpc

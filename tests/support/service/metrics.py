@@ -1,7 +1,5 @@
 """Reads a node's metrics, and compares them with the manual and the alert rules."""
 
-from __future__ import annotations
-
 import re
 
 from prometheus_client.parser import text_string_to_metric_families

@@ -1,7 +1,5 @@
 """Runs `tallymqd` as a process, and checks how it ends."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -1,7 +1,5 @@
 """Fake peers that hold a shard of which the node has no replica, and answer its queries."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

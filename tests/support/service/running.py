@@ -1,7 +1,5 @@
 """A node with real gRPC clients, over the instant host or over the real one."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Clients that read no replies or get an error, for tests of a node's limits."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Deleted state is removed in chunks, and no step rereads what earlier steps removed."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Apply cost estimates and chunking, including decisions that move many messages."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A command's reads are bounded, whatever else is stored and wherever it is in its entry."""
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left
 from collections.abc import Callable, Sequence

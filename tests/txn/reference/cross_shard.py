@@ -1,7 +1,5 @@
 """The reference model of cross-shard transactions, and random commands for them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Mapping
 

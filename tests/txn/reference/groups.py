@@ -1,7 +1,5 @@
 """Tracks the groups that a history creates and deletes, with their numbers and cursor ids."""
 
-from __future__ import annotations
-
 import random
 from itertools import takewhile
 

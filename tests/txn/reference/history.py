@@ -1,7 +1,5 @@
 """Random histories of valid and invalid commands on one shard, checked against the model after each step."""
 
-from __future__ import annotations
-
 import random
 
 from msgspec.structs import replace

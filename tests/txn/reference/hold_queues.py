@@ -1,7 +1,5 @@
 """The reference model of hold queues: it compares every message with every other."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 MessageId = tuple[int, int, int]

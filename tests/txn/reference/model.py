@@ -1,7 +1,5 @@
 """A slow, simple reference model of a shard, with one dict entry per message. The state machine must match it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import groupby
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """The data types of the reference model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ It prints "begin" and "end" around the measurement, then the result as one line 
 broker cannot be used, it prints `{"error": ...}` and exits with 1. SIGTERM or Ctrl-C ends the run early with a result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

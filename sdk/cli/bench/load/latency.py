@@ -1,7 +1,5 @@
 """Times of operations in an HDR histogram: bounded memory, three significant digits, safe from coordinated omission."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from hdrh.histogram import HdrHistogram

@@ -1,7 +1,5 @@
 """The description of a load, as it is passed to a load process."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

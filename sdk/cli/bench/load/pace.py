@@ -1,7 +1,5 @@
 """When operations begin: each caller after its last one ended (closed loop), or by the clock (open loop)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """The combined results of the load processes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The operations of a load: publish, prepare and commit, or publish and receive."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

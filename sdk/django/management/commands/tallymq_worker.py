@@ -1,7 +1,5 @@
 """`manage.py tallymq_worker`: runs the consumers of all apps, and the tasks, until SIGTERM or Ctrl-C."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Creates the table of tasks."""
 
-from __future__ import annotations
-
 from django.db import migrations, models
 
 from tallymq.django.operations import CloseTable

@@ -1,7 +1,5 @@
 """Read the audit log."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 from msgspec.structs import replace
 

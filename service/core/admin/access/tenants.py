@@ -1,7 +1,5 @@
 """Create, describe and delete tenants, and set the quotas of tenants and users."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain

@@ -1,7 +1,5 @@
 """Manage users, access keys, grants and the authorization mode."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Sequence

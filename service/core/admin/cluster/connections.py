@@ -1,7 +1,5 @@
 """List and close the connections of clients. The node that gets a call asks all other nodes and its gateways."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

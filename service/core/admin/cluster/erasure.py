@@ -4,8 +4,6 @@ An erasure is only an id. A node that does not know the id applies all that is c
 repeated call reports the progress, and takes in the nodes that were down or have restarted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Admit a new node: it presents its join token and receives its certificate and the cluster's settings."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 

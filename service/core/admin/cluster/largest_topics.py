@@ -1,7 +1,5 @@
 """Finds the topics that take the most space on this node. It needs no leader, and no write."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections import Counter

@@ -7,8 +7,6 @@
 - Dry runs need the same permission as changes.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Each node counts the shards that it leads. For the whole cluster, a client asks every node and adds up the answers.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Nothing here queries another node. For the whole picture a client asks every nod
 reveals a node that is unreachable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence

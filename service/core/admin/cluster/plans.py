@@ -4,8 +4,6 @@ A plan only informs the operator. Each shard's leader computes its own next step
 arrives at the same result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -3,8 +3,6 @@
 The calls state the wanted result and not a difference, so they are safe to repeat.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

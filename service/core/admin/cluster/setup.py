@@ -1,7 +1,5 @@
 """How this node is set up, so that a new node can be set up like it, and health can compare the nodes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

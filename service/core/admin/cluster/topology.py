@@ -1,7 +1,5 @@
 """What the node registry and the layout imply for replica placement. Shared by administration and the controllers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Reports what an upgrade has yet to put in force, and finishes one that the setting `hold_upgrades` holds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

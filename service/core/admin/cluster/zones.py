@@ -1,7 +1,5 @@
 """Sets the zones of members. Each shard's leader then moves replicas to match the registry."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 

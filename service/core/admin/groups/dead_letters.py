@@ -1,7 +1,5 @@
 """Browse, redrive and discard selected dead letters. Each call needs the leader of its place's queue."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import compress

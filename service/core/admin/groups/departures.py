@@ -1,7 +1,5 @@
 """Take a consumer group off one of its topics."""
 
-from __future__ import annotations
-
 import structlog
 
 from tallymq.proto.broker_logic.departures import Departure, plan_departure

@@ -4,8 +4,6 @@ Summing a topic's queues on one node reports each group once and includes queues
 ranked by the age of their oldest unfinished message, because a count cannot tell a busy group from a stuck one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Configure, describe and delete consumer groups, and list and delete their dead letters."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A message is old, but not overdue, while its handler has put it off, or a pause or a rate limit holds its group back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from heapq import heappush, heappushpop
 from typing import NamedTuple

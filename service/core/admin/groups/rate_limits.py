@@ -1,7 +1,5 @@
 """The part of a lag scan that finds the groups whose backlog is the work of their own rate limit."""
 
-from __future__ import annotations
-
 from tallymq.txn.consumption.group_options import options_of
 from tallymq.txn.model.answers import GroupInfo
 

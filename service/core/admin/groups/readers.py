@@ -1,7 +1,5 @@
 """Finds out whether a group reads a topic anywhere, before it leaves the topic or is deleted."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

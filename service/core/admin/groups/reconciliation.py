@@ -1,7 +1,5 @@
 """What a client needs to reconcile or prune a group's inbox. Each call needs the leader of its queue."""
 
-from __future__ import annotations
-
 from tallymq.proto.broker_logic.reconciliation import (
     Redelivery,
     Scan,

@@ -1,7 +1,5 @@
 """Reset a consumer group, and find messages by key and time."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Start a consumer group where another one stands."""
 
-from __future__ import annotations
-
 import structlog
 
 from tallymq.proto.broker_logic.filters import Filter

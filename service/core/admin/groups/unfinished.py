@@ -1,7 +1,5 @@
 """List a group's oldest unfinished messages, and retry the waiting ones now."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

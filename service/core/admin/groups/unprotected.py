@@ -1,7 +1,5 @@
 """Finds the consumer groups that retention does not wait for, because they have no position."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from heapq import nsmallest
 

@@ -1,7 +1,5 @@
 """List and cancel delayed messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Create, change, delete, describe and browse topics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Purge a topic, one queue at a time."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

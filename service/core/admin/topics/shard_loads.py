@@ -1,7 +1,5 @@
 """Counts the queues on each shard, so that new ones go to the shards with the fewest."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterable

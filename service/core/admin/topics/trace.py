@@ -1,7 +1,5 @@
 """Search one shard's transactions, or one queue, for a key or an id. Each call needs the shard's leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """Collects the topics and keys of transactions, whose half batches may be on several shards."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Look up messages and transactions, trigger a check, and force a decision."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Finds the half messages in doubt that have a key. There is no index: their stored batches are read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tallymq.proto.broker_logic.model import Transaction

@@ -1,7 +1,5 @@
 """One transaction and its timeline: when it was prepared, checked and decided, and what happened to its message."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """One client's connection, from CONNECT to its end."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import secrets

@@ -1,7 +1,5 @@
 """Accepts MQTT connections on `listen_mqtt`, and WebSocket connections from the HTTP front."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Converts between a message's MQTT properties and the headers that every other protocol sees."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Decodes a client's packets and encodes the server's, without I/O. Bad input raises Violation."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from enum import IntEnum
 

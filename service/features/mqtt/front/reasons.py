@@ -1,7 +1,5 @@
 """MQTT 5's reason codes, and which of them stands for an error in each packet."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from tallymq.service.core.errors import Error, Refused

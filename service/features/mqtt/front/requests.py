@@ -1,7 +1,5 @@
 """Serves a connection's packets that need the cluster, in order. Those that arrive meanwhile form the next batch."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

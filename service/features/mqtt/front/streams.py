@@ -1,7 +1,5 @@
 """The byte stream of a connection, over TCP or WebSocket."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """MQTT's data types and properties (sections 1.5 and 2.2.2 of MQTT 5). Bad input raises Violation."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Container, Iterable
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """What a handler gets and returns."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

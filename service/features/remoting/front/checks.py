@@ -1,7 +1,5 @@
 """Sends the checks of producer groups over their clients' connections. The answers are ordinary decisions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import Context

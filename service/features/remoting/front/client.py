@@ -1,7 +1,5 @@
 """What the server knows about the client on one connection."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Heartbeats, by which a client registers its producers and consumers, and the requests about them."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

@@ -1,7 +1,5 @@
 """The protocol's request and reply codes, and the reply for each of the core's errors."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from tallymq.service.core.errors import Error, Refused, clipped

@@ -1,7 +1,5 @@
 """One client's connection: reads frames, runs each request in a task, and joins the replies of a loop iteration."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, cast

@@ -3,8 +3,6 @@
 Retries come back in their own queue, so the one queue of a group's %RETRY% topic is always empty.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial

@@ -3,8 +3,6 @@
 Each reading group then has its own offsets, filter and retries, as in RocketMQ.
 """
 
-from __future__ import annotations
-
 import structlog
 import xxhash
 

@@ -1,7 +1,5 @@
 """Frames: `i32 length of the rest | u8 encoding | u24 header length | header | body`, with a JSON or binary header."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Accepts connections on `listen_rocketmq_remoting`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import structlog

@@ -1,7 +1,5 @@
 """Reports this server's consumers to the leader of shard 0, and tells them when their group's members change."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from contextvars import Context

@@ -3,8 +3,6 @@
 Bodies are stored decompressed, so that the clients of every protocol can read them.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable, Iterator

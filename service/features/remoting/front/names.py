@@ -1,7 +1,5 @@
 """Converts the protocol's names: `acme%orders`, or `orders` with the namespace `acme`, is `acme/orders`."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

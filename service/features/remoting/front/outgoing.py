@@ -1,7 +1,5 @@
 """Encodes stored messages for pulls and checks, whichever API has sent them."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import zlib

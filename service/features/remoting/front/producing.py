@@ -4,8 +4,6 @@ No send is deduplicated: the server cannot tell a client's retry from an applica
 again. A repeated half message must be a new transaction, because a check may have rolled back the first.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """The table of requests, and what is done for each: identify the caller, admit it, run its handler and count it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 The broker's name is the same on all servers, so a queue keeps its identity when a client moves.
 """
 
-from __future__ import annotations
-
 from importlib.metadata import version
 
 import msgspec

@@ -1,7 +1,5 @@
 """Identifies the caller of each request. A signature has no time or nonce, so none may vouch for the next request."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ Applications expect the protocol's transaction id to be the message's id, so it 
 have room for all of a handle but its instance. The server that prepared remembers that, and any other asks the leader.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tallymq.proto.broker_logic.model import Handle

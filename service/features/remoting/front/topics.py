@@ -1,7 +1,5 @@
 """Finds the topic that a request names, and creates those that RocketMQ creates by itself."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 from tallymq.service.core.api import Core

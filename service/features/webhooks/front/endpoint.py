@@ -1,7 +1,5 @@
 """Sends the requests of one webhook, only to allowed addresses, and classifies the responses."""
 
-from __future__ import annotations
-
 import errno
 import io
 import math

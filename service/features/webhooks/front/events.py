@@ -3,8 +3,6 @@
 They use the structured mode, because the signature covers the body and no `ce-` header.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

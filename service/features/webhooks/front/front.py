@@ -1,7 +1,5 @@
 """Starts and stops the webhooks of a node or gateway, like a front that has no port."""
 
-from __future__ import annotations
-
 import ssl
 from functools import partial
 

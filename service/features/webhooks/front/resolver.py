@@ -3,8 +3,6 @@
 A lookup blocks its thread for as long as the name's owner likes. The event loop's few threads also resolve the peers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Carries out a form: only if its plan still holds, and only once, however often the browser sends it."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import time

@@ -1,7 +1,5 @@
 """Collects the history and the flows of all nodes, and adds them up for the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence

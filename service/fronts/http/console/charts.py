@@ -1,7 +1,5 @@
 """Lays out line charts for `templates/chart.html`. Coordinates are in a box of `WIDTH` by `HEIGHT` that stretches."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby

@@ -3,8 +3,6 @@
 A consumer group and a producer group of the same name count as one service, so a failure passes from one to the other.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The geometry of the dependency map: where each box and arrow of the graph in `dependencies` is drawn."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Mapping, Sequence
 from statistics import fmean

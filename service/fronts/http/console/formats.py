@@ -1,7 +1,5 @@
 """The filters of the templates. Durations and sizes look as they do on the command line."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Which pages a user may open. The menu and the macros of `ui.html` leave out the links that could only be denied."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qsl
 
 from tallymq.service.core.access.policy import UNRESOLVED, Kind, tenant_of

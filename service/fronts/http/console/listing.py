@@ -1,7 +1,5 @@
 """Pages through topics, groups or users, which the core lists by name, with a filter on the name."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Adds the console to a listener. It is imported on its first request, so a node that nobody looks at stays small."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Stored messages as the pages show them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from tallymq._base.compression import plain_body

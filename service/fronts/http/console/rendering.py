@@ -1,7 +1,5 @@
 """Turns views into responses, and serves the style sheet, the script and the icon."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Mapping

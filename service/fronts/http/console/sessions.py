@@ -1,7 +1,5 @@
 """The browsers that have signed in to this server. Their credentials stay in its memory, and never reach a cookie."""
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 import time

@@ -1,7 +1,5 @@
 """A form that changes numbers in two steps. Only edited fields count, and the plan shows them as they were read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Answers the console's requests: identifies the caller, checks forms for CSRF, runs the route and shows errors."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import re

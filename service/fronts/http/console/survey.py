@@ -1,7 +1,5 @@
 """Asks every node about itself, and returns the answers in the form that the health checks take."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

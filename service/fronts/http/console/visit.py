@@ -1,7 +1,5 @@
 """What a page is given, and what it returns. A `Page` shows something; an `Action` asks, and then changes something."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field

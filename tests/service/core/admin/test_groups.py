@@ -1,7 +1,5 @@
 """Consumer group administration. A deleted group leaves no state, and a stale replica cannot bring it back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial

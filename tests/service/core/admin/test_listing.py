@@ -1,7 +1,5 @@
 """Listing transactions does not block the node, even if they were decided record by record."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The status that a node reports about itself and its replicas."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import grpc

@@ -1,7 +1,5 @@
 """Membership operations over gRPC: plans, errors, starting and cancelling."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Awaitable, Callable

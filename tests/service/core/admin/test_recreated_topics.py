@@ -1,7 +1,5 @@
 """A recreated topic is a new topic, and consumers of the old one do not block it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

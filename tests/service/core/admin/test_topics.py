@@ -1,7 +1,5 @@
 """Topic deletion: a transaction in doubt aborts it, no data goes before it is confirmed, and no offset is reused."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Backpressure: the node stops reading from a client that reads no replies, so its write buffer stays bounded."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Fetch, subscribe, acknowledge and the other consumer calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Queue dispatchers do not starve the event loop when many wake at once or their leases are rejected."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """When a fetch ends, and what it leaves behind."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

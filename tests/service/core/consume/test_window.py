@@ -1,7 +1,5 @@
 """The AIMD window: a consumer that acknowledges late gets fewer messages, so that it can finish them in time."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from tallymq.service.core.consume.window import LIMIT_FIRST, LIMIT_MAX, Window

@@ -1,7 +1,5 @@
 """Large decisions and timers that are due together are split into chunks of bounded apply cost."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 

@@ -1,7 +1,5 @@
 """Byte-level validation of batches and requests: lengths, repeated fields and slices."""
 
-from __future__ import annotations
-
 import google_crc32c
 import pytest
 from hypothesis import given

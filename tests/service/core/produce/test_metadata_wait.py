@@ -1,7 +1,5 @@
 """Frames for an unknown topic wait in case it was just created. The wait and the number of frames are bounded."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

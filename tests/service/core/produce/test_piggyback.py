@@ -1,7 +1,5 @@
 """Piggybacked leases, which are proposed together with their messages, and the cases where none is proposed."""
 
-from __future__ import annotations
-
 import grpc
 
 from tallymq.proto import admin_pb2, messaging_pb2

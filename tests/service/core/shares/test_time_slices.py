@@ -1,7 +1,5 @@
 """Large scans yield to the event loop, because a second without heartbeats starts an election."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from types import ModuleType

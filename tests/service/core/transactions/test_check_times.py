@@ -3,8 +3,6 @@
 The tests use the real service and client, and control the shards' clock.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks: which producer is asked about a transaction in doubt, what its answer does, and that none is dropped."""
 
-from __future__ import annotations
-
 import grpc
 import pytest
 from structlog.testing import capture_logs

@@ -1,7 +1,5 @@
 """Check credit: waiting checks are sent as soon as credit is freed, whatever freed it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When a check or its answer is lost or late, an available producer is asked again within the promised time."""
 
-from __future__ import annotations
-
 import pytest
 
 from tallymq.proto import frames_pb2, relay_pb2

@@ -1,7 +1,5 @@
 """Checks for remote or absent producers: sessions on other nodes, independent check queues, a day's absence."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """While a full disk or overload prevents writes, checks are neither lost nor repeated without a pause."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

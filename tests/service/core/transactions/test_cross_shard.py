@@ -1,7 +1,5 @@
 """Cross-shard transactions at the wire level: from a client in any language, and between nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Who may force a transaction's decision, and how that operator is recorded."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

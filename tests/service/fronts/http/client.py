@@ -1,7 +1,5 @@
 """HTTP clients for a node in the test's process."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

@@ -1,7 +1,5 @@
 """The admin API over HTTP."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """CloudEvents, written and read by the official Python SDK."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """The HTTP API of real processes: the manual's commands, a supervisor, and a gateway of three nodes."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Who may use the HTTP API, and on which listener."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import aiohttp

@@ -1,7 +1,5 @@
 """Every integer in JSON that can pass 2^53 is also a string, so that JavaScript reads it exactly."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

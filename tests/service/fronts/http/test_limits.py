@@ -1,7 +1,5 @@
 """Bad, large, slow and numerous requests get a named error, change nothing and leave /health reachable."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import AsyncExitStack

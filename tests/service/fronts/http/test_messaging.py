@@ -1,7 +1,5 @@
 """Producing and consuming over HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

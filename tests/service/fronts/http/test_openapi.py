@@ -1,7 +1,5 @@
 """The OpenAPI document describes what a real node does."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import urllib.request

@@ -1,7 +1,5 @@
 """/metrics and /health, and the limits on connections that keep them reachable."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

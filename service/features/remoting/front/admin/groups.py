@@ -1,7 +1,5 @@
 """`consumerProgress` and `resetOffsetByTime`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

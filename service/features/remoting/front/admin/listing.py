@@ -1,7 +1,5 @@
 """Lists and tables that several replies have."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """`queryMsgByKey`, `queryMsgByUniqueKey` and `queryMsgById`. Keys have no index, so the first two scan the topic."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """`updateTopic`, `deleteTopic`, `topicList` and `topicStatus`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from tallymq.proto.broker_logic.topics import TopicChanges

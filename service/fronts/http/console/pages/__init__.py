@@ -7,8 +7,6 @@
 - Access: `users`, `quotas` and `audit`.
 """
 
-from __future__ import annotations
-
 from tallymq.service.fronts.http.console.pages import (
     audit,
     cluster,

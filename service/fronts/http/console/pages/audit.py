@@ -1,7 +1,5 @@
 """The audit log."""
 
-from __future__ import annotations
-
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.service.fronts.http.console.visit import ROWS, Page, View, Visit

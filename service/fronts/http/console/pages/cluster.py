@@ -1,7 +1,5 @@
 """The cluster: nodes, gateways, the map of shards and replicas, and operations; and changing them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The connections of clients, and closing them."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from tallymq.proto import admin_pb2 as pb

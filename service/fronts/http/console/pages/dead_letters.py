@@ -1,7 +1,5 @@
 """Dead letters: which groups have some, and their reasons and bodies."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

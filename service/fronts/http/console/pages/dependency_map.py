@@ -1,7 +1,5 @@
 """The dependency map, with the switches that throttle and pause its topics and groups."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Consumer groups: the list, one group with its lag, and the actions on it and on its topics."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The message browser, one message, and test publishing."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import re

@@ -1,7 +1,5 @@
 """The first page: the findings of `tallymq cluster health`, and the cluster's figures with charts of the last hour."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """The action that removes a topic's messages, and keeps the topic."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tallymq._base.formats import counted, time_text

@@ -1,7 +1,5 @@
 """Tenants, and the quotas of tenants and users."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import NamedTuple

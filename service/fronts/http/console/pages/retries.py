@@ -1,7 +1,5 @@
 """The action that makes one of a group's retrying and postponed messages due now, or all of them."""
 
-from __future__ import annotations
-
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.unfinished import PLACE, Place

@@ -1,7 +1,5 @@
 """Finds a transaction or message by its id, or by its key. Keys have no index, so that is a paged scan."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """Topics: the list, one topic with its queues, and their changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

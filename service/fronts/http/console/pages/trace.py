@@ -1,7 +1,5 @@
 """Tells where a message is. The server opens no database, so outboxes and inboxes are left to the command line."""
 
-from __future__ import annotations
-
 import re
 
 from tallymq._shared.message_search.advice import steps_for, trace_step

@@ -1,7 +1,5 @@
 """Transactions: the list, one transaction's timeline, and an operator's check or decision."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Users, with their access keys and grants."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 
