@@ -47,6 +47,8 @@ def test_an_interrupted_run_is_completed_by_the_next_and_a_third_changes_nothing
         assert "1. The cluster grows from 2 to 4 shards.\n2. Topic clicks grows from 4 to 16 queues." in planned.out
         assert "SHARE BEFORE" in planned.out
         assert "A sample of the messages of clicks shows no key." in planned.out
+        first_step = run_with_traffic("--dry-run", "-o", "json").data["steps"][0]
+        assert first_step == {"kind": "add_shards", "shards": 4, "text": "The cluster grows from 2 to 4 shards."}
         assert "pass --yes" in run_with_traffic().err
         assert len(tally.admin.cluster_status().shards) == 2
 

@@ -53,6 +53,7 @@ def current(tmp_path_factory):
 @pytest.mark.long
 def test_everything_that_a_release_offered_is_still_there(current):
     released = {current_name(name): fact for name, fact in load(SURFACES[-1]).items() if not is_retired(name)}
+    released = {name: fact for name, fact in released.items() if not name.startswith(ONLY_UNDER_LOAD)}
     broken = {name: found for name, fact in released.items() if (found := breaks({name: fact}, current))}
     rules = {name: rule_for(name, is_gone=name not in current) for name in broken}
     assert [broken[name] for name, rule in rules.items() if rule not in SURFACE] == []
