@@ -56,7 +56,9 @@ def test_no_sample_is_published_to_a_topic_that_an_example_consumes() -> None:
     code = "".join(path.read_text("utf-8") for path in EXAMPLES)
     consumed = set(re.findall(r'(?:consumer|receive)\("([\w.-]+)"', code))
     pages = "".join(page.read_text("utf-8") for page in (ROOT / "README.md", *GUIDES.parent.rglob("*.md")))
-    published = set(re.findall(r"""(?:message publish |/topics/|"topic": "|VALUES \(')([\w.-]+)\b(?!/read)""", pages))
+    # A row of the relay has further columns after its topic.
+    before_topic = r"""message publish |/topics/|"topic": "|VALUES \('(?=[\w.-]+',)"""
+    published = set(re.findall(rf"(?:{before_topic})([\w.-]+)\b(?!/read)", pages))
     assert "transfers" in consumed
     assert "wires" in published
     assert published & consumed == set()

@@ -404,7 +404,7 @@ def test_the_key_lock_table_is_added_to_an_existing_project(django_bank: DjangoB
     assert set(table_names()) - set(inspection.table_names()) == {"tallymq_turn"}
     plan = io.StringIO()
     call_command("migrate", "tallymq", database=django_bank.alias, plan=True, stdout=plan)
-    assert plan.getvalue().count("TallyMQ's missing tables and indexes") == 5
+    assert plan.getvalue().count("TallyMQ's missing tables and indexes") == 6
     call_command("migrate", "tallymq", database=django_bank.alias, verbosity=0)
     assert set(table_names()) <= set(inspection.table_names())
 

@@ -55,7 +55,8 @@ async def test_an_unchanged_route_is_repeated_as_a_heartbeat(instant, monkeypatc
 
 
 async def test_a_route_names_the_release_of_its_server(instant):
-    assert (await (await watching(instant)).read()).release == VERSION
+    stream = instant.messaging.WatchRoutes(pb.WatchRoutesRequest(), timeout=SECONDS)
+    assert (await stream.read()).release == VERSION
 
 
 async def test_a_removed_node_sends_its_watchers_away(instant):

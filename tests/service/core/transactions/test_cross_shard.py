@@ -183,7 +183,7 @@ async def test_members_are_checked_once_however_many_shards_differ(
 ) -> None:
     cluster, looks = instant.node.parts.cluster, []
     held = cluster.held
-    monkeypatch.setattr(cluster.versions, "_held", lambda: looks.append(1) or held())
+    monkeypatch.setattr(cluster.versions, "_local_shards", lambda: looks.append(1) or held())
     for looked in (1, 2):
         for number in cluster.shards:
             instant.node.events.membership_changed(number)
