@@ -9,7 +9,14 @@ from typing import Any, NamedTuple
 import click
 
 from tallymq._base.formats import counted
-from tallymq._shared.group_changes import RANGE_EFFECTS, REAPPLIED_SENDS, WITHOUT_REAPPLY, reset_effects, reset_impact
+from tallymq._shared.group_changes import (
+    RANGE_EFFECTS,
+    REAPPLIED_SENDS,
+    WITHOUT_REAPPLY,
+    reset_effects,
+    reset_impact,
+    second_copies_warnings,
+)
 from tallymq._shared.impacts import Impact
 from tallymq.admin import GroupReset, GroupStatus
 from tallymq.cli.command import Command, Run, pass_run, yes_option
@@ -158,6 +165,9 @@ def _show(run: Run, printer: Printer, name: str, plan: GroupReset) -> None:
 
 
 def _say_effects(run: Run, name: str, plan: GroupReset) -> None:
+    starts = [(each.first_offset, each.target_offset) for each in plan.queues if plan.reapply]
+    for warning in second_copies_warnings(starts):
+        run.printer.say(warning)
     if plan.until:
         for effect in RANGE_EFFECTS:
             run.printer.say(effect)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tallymq._base.formats import counted
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.database_url import URL_VARIABLE
 from tallymq.cli.exits import Exit
@@ -154,10 +155,11 @@ class _Report:
         if found.redelivering:
             printer.say(f"{found.redelivering:,} of an earlier repair or redrive still wait for a consumer.")
         if has_sender:
-            printer.say(f"The sender: {found.unsent:,} keys unsent, {found.unrecorded:,} messages unrecorded.")
+            unsent = counted(found.unsent, "key")
+            printer.say(f"The sender: {unsent} unsent, {counted(found.unrecorded, 'message')} unrecorded.")
         if found.on_the_way:
             printer.say(
-                f"{found.uncertain:,} more keys are uncertain, and unsafe to send again. They have no message in the "
+                f"Uncertain keys, which are unsafe to send again: {found.uncertain:,}. They have no message in the "
                 f"topic, but may yet get one: {found.on_the_way}. Check again once that has changed."
             )
         elif found.uncertain:
@@ -166,8 +168,8 @@ class _Report:
                 lost if found.orphans else "its inbox is pruned, or goes back further than the messages that were read"
             )
             printer.say(
-                f"{found.uncertain:,} more keys are uncertain, and unsafe to send again. They have no message, but the "
+                f"Uncertain keys, which are unsafe to send again: {found.uncertain:,}. They have no message, but the "
                 f"group may have applied them: {why}. Look each one up in the receiver's own data."
             )
         if has_sender and found.pending:
-            printer.say(f"{found.pending:,} messages are in doubt, delayed or held. Their keys count as sent.")
+            printer.say(f"Messages in doubt, delayed or held, whose keys count as sent: {found.pending:,}.")

@@ -367,7 +367,7 @@ def test_the_command_reports_for_people_and_for_cron(receiver, cluster, bare_cli
     assert reconcile("--repair").code == 0
     receiver.consume()
     both = reconcile("--sent-query", "SELECT 'k' || (n + 1) FROM effect", "--from", receiver.inbox)
-    assert (both.code, "1 keys unsent, 1 messages unrecorded" in both.err) == (8, True)
+    assert (both.code, "1 key unsent, 1 message unrecorded" in both.err) == (8, True)
     apply_lost_message(receiver, offset=9)
     unsafe = reconcile("--sent-query", "SELECT 'k' || n FROM effect UNION SELECT 'k4'", "--from", receiver.inbox)
     assert unsafe.code == 8
