@@ -13,8 +13,7 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine, RootTransaction
-from sqlalchemy.orm import Session, SessionTransaction, scoped_session, sessionmaker
-from sqlalchemy.orm.attributes import instance_state
+from sqlalchemy.orm import InstanceState, Session, SessionTransaction, scoped_session, sessionmaker
 from sqlalchemy.pool import ConnectionPoolEntry, Pool, PoolResetState
 
 from tallymq._base import tracing
@@ -113,8 +112,8 @@ class _Pending:
         withdraw = partial(_withdraw, weakref.ref(self.root), self.messages)
         self.savepoints = Savepoints(self.messages.__len__, withdraw)
 
-    def note_discarded(self, _session: Session, instance: object) -> None:
-        self.has_changes |= instance_state(instance).modified
+    def note_discarded(self, _session: Session, state: InstanceState[Any]) -> None:
+        self.has_changes |= state.modified
 
     def report_dropped(self) -> None:
         if not self.is_outcome_known:
@@ -208,7 +207,8 @@ class Binding:
             pending.stops.append(follow(pending.savepoints, session, *own, may_end=may_end))
             # close() discards the unflushed changes before it ends the transaction.
             for name in ("pending_to_transient", "persistent_to_detached"):
-                event.listen(session, name, pending.note_discarded)
+                # Without `raw`, SQLAlchemy wraps the listener, and the inbox would take it for the application's.
+                event.listen(session, name, pending.note_discarded, raw=True)
                 pending.stops.append(partial(event.remove, session, name, pending.note_discarded))
             if len(session.dispatch.before_commit) > 1 and not _is_ending(pending.root):
                 # Storing the messages flushes the session, and the application's listeners must see the unflushed
