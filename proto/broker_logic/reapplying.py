@@ -1,6 +1,6 @@
 """`group reset --reapply --until`, for the server and `memory://`: finds the messages of a range, a page at a time."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
 
 from tallymq.proto import admin_pb2 as pb
@@ -97,11 +97,9 @@ class RangeCheck:
     Unlike a redrive, a reset must not go on without the overtaken messages: a second run would apply the others again.
     """
 
-    def __init__(
-        self, replica: Replica, topic: TopicInfo, planned: PendingReset, targets: Sequence[QueueTarget]
-    ) -> None:
+    def __init__(self, replica: Replica, topic: TopicInfo, planned: PendingReset) -> None:
         self._page = partial(RangePage, replica, topic, planned)
-        self._targets = targets
+        self._targets = planned.targets
         self.objection = "the range is too large to check"
         """Empty once all messages are known not to be overtaken."""
 

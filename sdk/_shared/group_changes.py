@@ -44,10 +44,11 @@ def second_copies_warnings(starts: Iterable[tuple[int, int]]) -> list[str]:
     """Return what a reapply must warn of. `starts` has each queue's first offset, and the offset to reapply from."""
     if all(target <= first for first, target in starts):
         return []
-    return [
-        "A repair of the sending service, or a resend, leaves second copies in the topic. One whose first copy precedes "
-        "the position is applied again too, after later messages of its key."
-    ]
+    warning = (
+        "A repair of the sending service, or a resend, leaves second copies in the topic. One whose first copy "
+        "precedes the position is applied again too, after later messages of its key."
+    )
+    return [warning]
 
 
 def reset_impact(basis: object, replayed: int, skipped: int, dead_letters: int) -> Impact:

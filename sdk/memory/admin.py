@@ -294,7 +294,7 @@ class Admin:
             plans = resets.bounded(plans, self._reset_plans(request, topic, request.bound))
         command = resets.begin_command(request, topic, plans, "")
         if reapplying.needs_check(topic, planned := resets.as_pending(command)):
-            check = reapplying.RangeCheck(self._state.shard, topic, planned, planned.targets)
+            check = reapplying.RangeCheck(self._state.shard, topic, planned)
             list(check.steps())
             if check.objection:
                 raise reapplying.overtaken(check.objection)

@@ -36,6 +36,13 @@ SURFACE = {
 A `*` stands for one name. It covers no signature, and nothing that is gone.
 """
 
+PROTOBUF = {
+    'Previously present field "12" with name "refund_expired" on message "ReceiveRequest" was deleted.': _REFUND,
+    'Previously present message "EnableShipmentsReply" was deleted from file.': _SHIPMENTS,
+    'Previously present message "EnableShipmentsRequest" was deleted from file.': _SHIPMENTS,
+    'Previously present RPC "EnableShipments" on service "Messaging" was deleted.': _SHIPMENTS,
+}
+"""The step for each line that `buf breaking` prints."""
 REMOVED_PARAMETERS = ("&refund_expired=true",)
 """The parts of recorded requests that `SURFACE` lists as gone. The replies to the rest are still compared."""
 

@@ -16,6 +16,7 @@ from tests.compatibility.breaks import (
     JAVA,
     NODE_OPTIONS,
     PROGRAMS,
+    PROTOBUF,
     SPRING_SETTINGS,
     SURFACE,
     current_name,
@@ -61,7 +62,7 @@ def test_everything_that_a_release_offered_is_still_there(current):
 
 
 def test_each_intended_break_has_its_step_in_the_changelog():
-    steps = [step for table in (SURFACE, GO, JAVA, SPRING_SETTINGS, NODE_OPTIONS) for step in table.values()]
+    steps = [step for table in (SURFACE, PROTOBUF, GO, JAVA, SPRING_SETTINGS, NODE_OPTIONS) for step in table.values()]
     steps += [program.step for program in PROGRAMS]
     assert [step for step in steps if step not in upgrading_steps()] == []
 

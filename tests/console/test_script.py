@@ -131,7 +131,7 @@ def test_a_rejected_filter_stays_below_its_error_without_results(console, api, p
 
 
 def test_back_keeps_what_was_typed(console, api):
-    api.call("PUT /topics/typed")
+    api.call("PUT /topics/typed", queue_count=2)
     api.call("PUT /groups/typed")
     console.open("/console/group/reset?name=typed&topic=typed")
     console.fill(to="time", time="2h ago")

@@ -111,7 +111,7 @@ def read_claim_token(data: bytes) -> None:
 def claim_token_seeds() -> list[bytes]:
     """A token with every field."""
     senior = Database("postgresql", "bank", "2" * 32)
-    return [msgpack.encode(_Token(epoch=1, round=2, problem_crc=3, rank_ms=4, senior=senior, senior_rank_ms=5))]
+    return [msgpack.encode(_Token(epoch=1, round=2, problem_crc=3, rank_ms=4, senior=senior))]
 
 
 def read_layout(data: bytes) -> None:

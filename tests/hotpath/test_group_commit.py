@@ -87,7 +87,7 @@ def _ends(node: HotNode) -> dict[int, int]:
 
 
 def _waiting(node: HotNode) -> int:
-    return sum(len(shard._proposals._waiting) for shard in node.host.shards.values())
+    return sum(len(shard._proposals) for shard in node.host.shards.values())
 
 
 def _counted_apart(calls: Calls) -> Callable[..., object]:

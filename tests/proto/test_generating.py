@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compatibility.breaks import PROTOBUF
 from tests.proto.generating import FILES, PROTO, go_module, go_plugins
 from tests.support import toolchains
 from tests.support.releases import LATEST_RELEASE
@@ -74,8 +75,13 @@ def check_against(release: str, current: Path, folder: Path) -> None:
 
 
 @pytest.mark.needs_release
-def test_buf_finds_no_breaking_change_since_the_last_release(tmp_path):
-    check_against(LATEST_RELEASE, PROTO, tmp_path / "released")
+def test_buf_finds_no_breaking_change_since_the_last_release_but_the_intended_ones(tmp_path):
+    found = []
+    try:
+        check_against(LATEST_RELEASE, PROTO, tmp_path / "released")
+    except RuntimeError as error:
+        _command, *found = str(error).splitlines()
+    assert [line.split(":", 3)[-1] for line in found] == list(PROTOBUF)
 
 
 @pytest.mark.soak

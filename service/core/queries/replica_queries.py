@@ -302,9 +302,8 @@ async def reset_plans(
 
 
 async def check_ranges(shard: Shard, topic: TopicInfo, planned: PendingReset) -> str:
-    """Return why a reset may append an overtaken message on this shard, or "" if it appends none."""
-    targets = [each for each in planned.targets if topic.queue_shards[each.queue] == shard.number]
-    check = reapplying.RangeCheck(shard, topic, planned, targets)
+    """Return why a reset may append an overtaken message, or "" if it appends none. It has this shard's targets."""
+    check = reapplying.RangeCheck(shard, topic, planned)
     await run_check(check.steps(), TimeSlices(SLICE_S).pause, check_deadline_s())
     return check.objection
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 import structlog
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from tallymq.proto.broker_logic.reapplying import needs_check, overtaken
 from tallymq.proto.broker_logic.resets import (
@@ -134,7 +134,9 @@ class ReplayAdmin:
 
     async def _refuse_overtaken(self, topic: TopicInfo, planned: PendingReset) -> None:
         async def objection_of(shard: Shard) -> str:
-            return await self._cluster.query_leader(check_ranges, shard, topic, planned)
+            # A key's queues are all on one shard.
+            targets = tuple(each for each in planned.targets if topic.queue_shards[each.queue] == shard.number)
+            return await self._cluster.query_leader(check_ranges, shard, topic, replace(planned, targets=targets))
 
         shards = {topic.queue_shards[each.queue] for each in planned.targets}
         if objection := max(await self._ask_leaders(shards, objection_of)):
