@@ -91,7 +91,8 @@ class Resets:
                 # Only the node that ends the reset needs to know.
                 return False
             if reset.appends:
-                return await cluster.query(has_reapplied, shard, replace(pending, targets=tuple(targets)))
+                # Only the leader can tell: a replica that lags may lack the cursor, as if nothing were to be appended.
+                return await cluster.query_leader(has_reapplied, shard, replace(pending, targets=tuple(targets)))
             queues = [each.queue for each in targets]
             return await cluster.query(has_reset, shard, pending.group, pending.topic_id, queues, reset.time_ms)
 

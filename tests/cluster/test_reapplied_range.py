@@ -24,7 +24,9 @@ async def fill(url):
             await asyncio.gather(*(tally.publish("orders", first + key, key=str(key)) for key in range(KEYS)))
 
 
-def test_a_range_outlives_its_caller_and_its_leaders(tmp_path):
+@pytest.mark.parametrize("_attempt", range(4))
+def test_a_range_outlives_its_caller_and_its_leaders(tmp_path, _attempt):
+    """Only in some attempts does the metadata leader get a replica of the other shard that still lags."""
     with Cluster.create(tmp_path, node_count=3, settings={"shards": 2}) as cluster, ThreadPoolExecutor(1) as pool:
         cluster.start()
         with Tally(cluster.url) as tally:
@@ -48,7 +50,7 @@ def test_a_range_outlives_its_caller_and_its_leaders(tmp_path):
             assert seen < 2 * COUNT, "the kill came too late"
             cluster.start()
             wait_for("the last page", lambda: stored() >= 2 * COUNT)
-            wait_for("the end of the reset", lambda: admin.describe_group("stock").group.resets[-1].finished)
+            wait_for("the end of the reset", lambda: admin.describe_group("stock").resets[-1].finished)
             assert stored() == 2 * COUNT
 
             by_key = defaultdict(list)
