@@ -211,11 +211,18 @@ class Deliveries:
                 raise Violation(f"retention: {place} had not finished all below {first_offset}")
         self.queues[topic_id, number].first_offset = first_offset
 
-    def purged(self, command: c.PurgeQueue, result: Purged, places: Sequence[Place]) -> None:
-        """Check and note a purge. A command removes messages only once every group has moved past them."""
+    def purged(self, command: c.PurgeQueue, result: Purged, first_offset: int, places: Sequence[Place]) -> None:
+        """Check and note a purge. A command removes messages only once every group has moved past them.
+
+        `first_offset` is the queue's after the whole entry.
+        """
         queue = self.queues[command.topic_id, command.queue]
         end = max(min(command.end_offset, len(queue.messages)), queue.first_offset)
+        before = queue.first_offset
         queue.first_offset += result.removed
+        # The result does not count redriven copies.
+        copies = sum(bool(each.only_for) for each in queue.messages[before : min(first_offset, end)])
+        queue.first_offset += max(min(copies, min(first_offset, end) - queue.first_offset), 0)
         if queue.first_offset > end or (result.complete and queue.first_offset < end):
             raise Violation(f"purge: {command} has left the queue at offset {queue.first_offset}")
         # `positions` lacks a group that has joined the queue but has not leased yet.
@@ -224,7 +231,7 @@ class Deliveries:
                 continue
             position = self.positions[place]
             position.purge_end = max(position.purge_end, end)
-            if result.removed or result.complete:
+            if queue.first_offset > before or result.complete:
                 position.start = max(position.start, end)
                 position.leases = {offset: lease for offset, lease in position.leases.items() if offset >= end}
 

@@ -266,7 +266,9 @@ class ShardModel:
                 places = [each for each in self.places() if each[2:] == place[2:] and each in self._joined]
                 deliveries.trimmed(place.topic_id, place.queue, result.first_offset, places)
             case c.PurgeQueue():
-                deliveries.purged(command, result, [*self.places()])
+                stored = lookup.queue(self.view, command.topic, command.queue)
+                first_offset = command.end_offset if stored is None else stored.first_offset
+                deliveries.purged(command, result, first_offset, [*self.places()])
             case c.DropQueue() if result.complete:
                 deliveries.dropped(command.topic_id, command.queue)
             case c.DropDeadLetters() | c.DiscardDeadLetters():
