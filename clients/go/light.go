@@ -81,7 +81,7 @@ func dialLight(ctx context.Context, address string, security *tls.Config, header
 	if err != nil {
 		return nil, l.fail(err)
 	}
-	// This closes the socket below TLS, whose farewell would wait for a node that does not read.
+	// This closes the socket below TLS, whose close_notify would wait for a node that does not read.
 	context.AfterFunc(l.open, func() { _ = raw.Close() })
 	l.socket = raw
 	if security != nil {

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec import Struct, structs
 
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.bounds import FOLLOWING_MAX
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import Filter, matcher_of
 from tallymq.proto.broker_logic.model import encode_id
@@ -34,8 +35,6 @@ KEY_BYTES_MAX = 1 << 20
 STEP, STEP_BYTES = 256, 3 << 20
 """What is read without yielding."""
 OFFSET_MAX = (1 << 63) - 1
-FOLLOWING_MAX = 4_096
-"""The most ranges in `RedeliverMessagesRequest.following`."""
 
 
 class Scan(Struct, frozen=True):

@@ -1,8 +1,8 @@
 """A producer group's row in `tallymq_keeping`: how long the group keeps shipped rows, and which cluster got them.
 
 The setting is in the database so that every shipper of the group follows it, whichever process has `keep_sent`. A
-shipper reads the row when it acquires the lease. So whoever changes what shippers must do also supersedes the shipper
-that is at work: see `leases.supersede`.
+shipper reads the row when it acquires the lease. So a process that changes what shippers must do also supersedes the
+shipper that is at work: see `leases.supersede`.
 """
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"

@@ -20,7 +20,8 @@ def is_direct(offer: messaging_pb2.LightOffer, grpc: asyncio.BaseTransport) -> b
 
     Otherwise the offered port may belong to another program, or be one that the operator's proxy is meant to hide.
     """
-    local, remote = grpc.get_extra_info("sockname"), grpc.get_extra_info("peername")
+    local = grpc.get_extra_info("sockname")
+    remote = grpc.get_extra_info("peername")
     if not (local and remote) or (local[1], remote[1]) != (offer.client_port, offer.grpc_port):
         return False
     ip = remote[0].partition("%")[0]

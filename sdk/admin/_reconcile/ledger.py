@@ -10,11 +10,10 @@ from tallymq._inbox.sql.pruning import Row
 from tallymq.admin._reconcile.tasks import Task
 from tallymq.exceptions import Unavailable
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.bounds import FOLLOWING_MAX
 from tallymq.proto.headers import inbox_id
 
 PAGE = 1_000
-FOLLOWING_MAX = 4_096
-"""The most ranges that a request for a repair may name."""
 _TABLES = """
     PRAGMA journal_mode = OFF;
     CREATE TABLE missing (id BLOB PRIMARY KEY, queue, offset, visible_ms, epoch, reason) WITHOUT ROWID;

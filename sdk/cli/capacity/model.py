@@ -125,7 +125,8 @@ class Workload:
         """Return what a node of a cluster of this size carries, as a share of what it would in a cluster of three."""
         if nodes <= max(self.replicas, costs.MEASURED_NODES[0]):
             return 1.0
-        shared, lone = _efficiency(costs.SHARED_EFFICIENCY, nodes), _efficiency(costs.LONE_EFFICIENCY, nodes)
+        shared = _efficiency(costs.SHARED_EFFICIENCY, nodes)
+        lone = _efficiency(costs.LONE_EFFICIENCY, nodes)
         lone_share = max(self.lone_sent_share, self.lone_share if self.groups else 0.0)
         return shared + lone_share * (lone - shared)
 

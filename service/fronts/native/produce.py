@@ -185,17 +185,20 @@ class ProduceStream:
             raise self._window.refusal()
         if kind == "publish":
             frame = frame_of(request.publish, size)
-            pending, encode = broker.submit_publish(principal, frame, self), publish_reply
+            pending = broker.submit_publish(principal, frame, self)
+            encode = publish_reply
             call = partial(broker.publish, principal, frame)
             is_repeatable = frame.identity.instance != 0 or frame.request is not None
         elif kind == "prepare":
             half = half_frame_of(request.prepare, size)
-            pending, encode = broker.submit_prepare(principal, half, self), partial(prepare_reply, half.is_cross_shard)
+            pending = broker.submit_prepare(principal, half, self)
+            encode = partial(prepare_reply, half.is_cross_shard)
             call = partial(broker.prepare, principal, half)
             is_repeatable = half.identity.instance != 0
         elif kind == "decide":
             arguments = principal, request.decide.producer_group, decisions_of(request.decide)
-            pending, encode = broker.submit_decisions(*arguments, self), decide_reply
+            pending = broker.submit_decisions(*arguments, self)
+            encode = decide_reply
             call = partial(broker.decide_batches, *arguments)
         else:
             raise Refused(Error.MISSING_FIELD, "request")
