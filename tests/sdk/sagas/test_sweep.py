@@ -45,6 +45,7 @@ def sweep_once(place, *starters):
 
 def lose_messages(tally):
     for topic in ("a", REPLIES):
+        tally.admin.purge_topic(topic)
         tally.admin.purge_topic(topic, delayed=True)
 
 
@@ -64,6 +65,7 @@ def test_every_overdue_saga_gets_its_lost_command_again(request, tmp_path, memor
                 order.start(tx, number)
         memory_broker.wait_until_idle(WAIT_S)
         lose_messages(tally)
+        assert len(memory_broker.messages("a")) == 0
         tally.consumer("a", group="stock", concurrency=1)(lambda _message, _db: None)
         tally.start()
         memory_broker.advance(HOUR_S)
