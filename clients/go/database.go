@@ -66,7 +66,8 @@ type database struct {
 	// forbidsSetConfig is set once PostgreSQL has refused that function. Handlers then have no bound and no keepalives.
 	forbidsSetConfig atomic.Bool
 
-	relay relayWatch
+	relay   relayWatch
+	keeping keepingWatch
 
 	mu sync.Mutex
 	// former are the servers that this process has seen replaced, oldest first. Producers go on using such a stamp
@@ -179,6 +180,7 @@ func (db *database) open(ctx context.Context) error {
 	db.client.answerChecks()
 	db.every("recording the database's heartbeat", tables.HeartbeatInterval, tables.HeartbeatInterval, db.wakeBeat, db.heartbeat)
 	db.every("deleting markers", deleteInterval, deleteInterval, db.wakeDelete, db.deleteMarkers)
+	db.every("looking for kept rows", keepingLookInterval, keepingLookInterval, nil, db.lookForKeeping)
 	after := "" // The id at which the next sweep of markers continues.
 	db.every("sweeping old markers and fences", sweepDelay, sweepInterval, nil, func(ctx context.Context) error {
 		return errors.Join(db.sweepFences(ctx), db.sweepMarkers(ctx, &after))

@@ -22,8 +22,9 @@ type Health struct {
 	// false, so keep it out of the probe of a service that answers requests.
 	Ready bool
 	// Problems says what is wrong, and names the broker or the database if that is the cause. The log has the errors.
-	// A background loop that keeps failing, a refusal of checks, messages whose rows another database session holds, and
-	// a group that is shared with another schema are problems that affect neither Live nor Ready.
+	// A background loop that keeps failing, a refusal of checks, messages whose rows another database session holds,
+	// a group that is shared with another schema, and half messages of a service that keeps its sent rows are problems
+	// that affect neither Live nor Ready.
 	Problems []string
 	// OldestHandler is nil if no handler runs. A slow handler affects neither Live nor Ready.
 	OldestHandler *RunningHandler
@@ -122,8 +123,12 @@ func (s *Store[Tx]) reportHealth(h *Health) {
 	}
 }
 
-// notices returns a problem for each handler whose messages have long been blocked, or whose group has two databases.
+// notices returns a problem for each handler whose messages have long been blocked, or whose group has two databases,
+// and one for half messages that a group with kept rows does not keep.
 func (s *Store[Tx]) notices() (problems []string) {
+	if problem := s.db.unkeptProblem(); problem != "" {
+		problems = append(problems, problem)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, k := range s.consumers {

@@ -19,7 +19,7 @@ _WORK = (
 
 def waiting_rows(own: str) -> Generator[Statement, Rows, Work]:
     """Return the work of the groups other than `own`. Rows that were set aside wait for an operator, and are none."""
-    work = {}
+    work: dict[str, object] = {}
     group = ""
     for _ in range(GROUPS_MAX + 1):
         found = yield Statement(_NEXT_GROUP, [group])
@@ -27,10 +27,14 @@ def waiting_rows(own: str) -> Generator[Statement, Rows, Work]:
             break
         group = text(found.rows[0][0])
         if group != own:
-            oldest, *lease = (yield Statement(_WORK, [group] * 4)).rows[0]
-            if oldest is not None:
-                work[group] = (oldest, *lease)
+            work |= yield from waiting_rows_of(group)
     return work
+
+
+def waiting_rows_of(group: str) -> Generator[Statement, Rows, Work]:
+    """Return the work of one group, which is empty if none of its rows waits."""
+    oldest, *lease = (yield Statement(_WORK, [group] * 4)).rows[0]
+    return {} if oldest is None else {group: (oldest, *lease)}
 
 
 def describe(group: str) -> str:

@@ -12,13 +12,13 @@ from tallymq._db import left_behind
 from tallymq._db.background_sql import BackgroundSql
 from tallymq._db.steps import Rows, Statement
 from tallymq._outbox import keeping
-from tallymq._outbox.other_groups import waiting_rows
+from tallymq._outbox.other_groups import waiting_rows_of
 from tallymq.types import Health
 
 log = logging.getLogger("tallymq")
 
 IDLE_S = 600.0
-"""The pause after a look that has found no rows. Most clients never have any, and may lack the table."""
+"""The pause after a look that has found nothing. Most clients never find anything, and may lack the tables."""
 
 
 class UnshippedRows:
@@ -28,13 +28,15 @@ class UnshippedRows:
         self._group = group
         self._has_sent = has_sent
         self._unkept = left_behind.LeftBehind(database, self._look_for_keeping, _describe_unkept)
-        self._left_behind = left_behind.LeftBehind(database, self._look, _describe)
+        self._left_behind = left_behind.LeftBehind(database, lambda _dialect: waiting_rows_of(group), _describe)
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
         """Start to look, unless that has begun."""
         if not self._tasks:
-            self._tasks.append(asyncio.create_task(self._run()))
+            self._tasks.append(asyncio.create_task(_watch(self._left_behind, lambda: True)))
+            # A process that only receives has nothing to keep.
+            self._tasks.append(asyncio.create_task(_watch(self._unkept, self._has_sent)))
 
     async def close(self) -> None:
         """Stop."""
@@ -45,26 +47,23 @@ class UnshippedRows:
         problems = self._left_behind.health().problems + self._unkept.health().problems
         return Health(is_live=True, problems=problems, background_problems=problems)
 
-    async def _run(self) -> None:
-        # The first look waits too, so that a short-lived program pays nothing.
-        await asyncio.sleep(left_behind.LOOK_S)
-        while True:
-            try:
-                await self._left_behind.check()
-                # A process that only receives has nothing to keep.
-                if self._has_sent():
-                    await self._unkept.check()
-            except Exception as error:  # noqa: BLE001 - half messages need neither the table nor a right to it
-                log.debug("tallymq_outbox cannot be searched for unshipped rows: %s", type(error).__name__)
-            await asyncio.sleep(left_behind.LOOK_S if self._left_behind.groups or self._unkept.groups else IDLE_S)
-
-    def _look(self, _dialect: str) -> Generator[Statement, Rows, left_behind.Work]:
-        of_all_groups = yield from waiting_rows(own="")
-        return {group: work for group, work in of_all_groups.items() if group == self._group}
-
     def _look_for_keeping(self, dialect: str) -> Generator[Statement, Rows, left_behind.Work]:
         known = yield from keeping.find(dialect, self._group)
         return {self._group: known.keep_ms} if known is not None and known.keep_ms else {}
+
+
+async def _watch(found: left_behind.LeftBehind, is_needed: Callable[[], bool]) -> None:
+    while True:
+        # The first look waits too, so that a short-lived program pays nothing.
+        await asyncio.sleep(left_behind.LOOK_S)
+        if not is_needed():
+            continue
+        try:
+            await found.check()
+        except Exception as error:  # noqa: BLE001 - half messages need neither the tables nor a right to them
+            log.debug("tallymq_outbox or tallymq_keeping cannot be read: %s", type(error).__name__)
+        if not found.groups:
+            await asyncio.sleep(IDLE_S - left_behind.LOOK_S)
 
 
 def _describe_unkept(group: str) -> str:

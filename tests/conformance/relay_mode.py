@@ -82,7 +82,25 @@ def health_tells_a_relay_that_must_wait_from_one_that_has_died(rig: Rig) -> None
     wait_for_advice(rig)
 
 
+@scenario(RULE)
+def health_names_half_messages_of_a_group_that_keeps_its_rows(rig: Rig) -> None:
+    def names_half_messages(health: dict) -> bool:
+        return any("half messages, which leave no copy" in problem for problem in health["problems"])
+
+    words = ["--server", rig.broker_link.proxy.address, "relay", rig.database.url, "--group", rig.broker.group]
+    with relay(rig, [*words, "--keep-sent", "2d"]):
+        rig.wait_for("the setting", lambda: rig.database.run("SELECT 1 FROM tallymq_keeping"))
+    rig.start(topic="")
+    expect_committed(rig.transfer("unkept"))
+    wait_health(rig, "the half messages", names_half_messages)
+    expect("readiness", rig.program.health()["ready"], True)
+    assert any("leave no copy" in text for text in logged_texts(rig, level="error")), "the log lacks the problem"
+    rig.database.run("DROP TABLE tallymq_keeping")
+    wait_ready(rig)
+
+
 SCENARIOS = [
+    health_names_half_messages_of_a_group_that_keeps_its_rows,
     health_tells_a_relay_that_must_wait_from_one_that_has_died,
     health_names_the_command_that_ships_the_waiting_rows,
     *(

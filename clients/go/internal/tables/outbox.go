@@ -79,6 +79,19 @@ func (c Conn) Backlog(ctx context.Context, group string) (Backlog, error) {
 	return Backlog{OldestRow: row[0], LeaseToken: row[1], LeaseUntilMs: row[2]}, nil
 }
 
+// IsKeeping reports whether a producer group keeps its sent rows. The table is optional, so it asks the catalog first.
+func (c Conn) IsKeeping(ctx context.Context, group string) (bool, error) {
+	isReadable, err := c.exists(ctx, map[Dialect]string{
+		PostgreSQL: "SELECT 1 WHERE has_table_privilege(to_regclass('tallymq_keeping'), 'SELECT')",
+		MySQL:      "SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'tallymq_keeping'",
+		SQLite:     "SELECT 1 FROM sqlite_master WHERE name = 'tallymq_keeping'",
+	}[c.Dialect])
+	if !isReadable {
+		return false, err
+	}
+	return c.exists(ctx, "SELECT 1 FROM tallymq_keeping WHERE producer_group = ? AND keep_ms > 0", group)
+}
+
 // Abort keeps a transaction of PostgreSQL from committing, unless it rolls back to a savepoint. In the other dialects,
 // a failed statement does not have that effect, and after a ROLLBACK further statements would commit by themselves.
 func (c Conn) Abort(ctx context.Context) {

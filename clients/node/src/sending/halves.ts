@@ -13,6 +13,7 @@ import { instanceOf, ofServer } from "../tables/identity.js";
 import { Checks } from "./checks.js";
 import { Decisions } from "./decisions.js";
 import type { Home } from "./home.js";
+import { KeepingWatch } from "./keeping-watch.js";
 import { Resolver } from "./resolver.js";
 import { Unconfirmed } from "./unconfirmed.js";
 import { Watcher } from "./watcher.js";
@@ -29,6 +30,7 @@ export class HalfMessages {
   readonly #decisions: Decisions;
   readonly #watcher: Watcher;
   readonly #checks: Checks;
+  readonly #keeping: KeepingWatch;
   readonly #unconfirmed: Unconfirmed;
   readonly #writes = new Set<Promise<void>>();
   readonly #abandoned = new Set<Promise<unknown>>();
@@ -47,6 +49,7 @@ export class HalfMessages {
     this.#decisions = new Decisions(broker, database, this.#unconfirmed, problems);
     this.#watcher = new Watcher(resolver, this.#decisions, problems);
     this.#checks = new Checks(broker, resolver, this.#decisions, this.#unconfirmed, problems);
+    this.#keeping = new KeepingWatch(settings.service, database, problems);
   }
 
   /** Whether the broker has confirmed a decision for each half message of this process. */
@@ -65,6 +68,7 @@ export class HalfMessages {
       this.#decisions.deleteMarkersUntil(stopped),
       this.#checks.receiveUntil(stopped, this.settings.service, isHarmless),
       this.#checks.answerUntil(stopped),
+      this.#keeping.runUntil(stopped, () => this.#hasPrepared),
     ]);
   }
 

@@ -26,6 +26,15 @@ export async function selectBacklog(db: Session, service: string): Promise<Backl
   return { oldestMessage, oldestMoved, group, lease };
 }
 
+/** Returns whether a producer group keeps its sent rows. The table is optional, so it asks the catalog first. */
+export async function selectIsKeeping(db: Session, group: string): Promise<boolean> {
+  const isReadable = db.isPostgres
+    ? sql`SELECT 1 WHERE has_table_privilege(to_regclass('tallymq_keeping'), 'SELECT')`
+    : sql`SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'tallymq_keeping'`;
+  const isKeeping = sql`SELECT 1 FROM tallymq_keeping WHERE producer_group = ${group} AND keep_ms > 0`;
+  return (await db.exists(isReadable)) && (await db.exists(isKeeping));
+}
+
 /** Returns the database's URL for the command line, as the database reports it. It has no password and no quote. */
 export async function selectUrl(db: Session): Promise<string> {
   // The host is empty on a Unix socket. In the result of USER(), the client's host follows the last at sign.

@@ -52,6 +52,7 @@ public final class Sender {
     private final Decider checked;
 
     private final Checks checks;
+    private final KeepingWatch keeping;
     /** The half messages of this process's open transactions. */
     private final Set<String> open = ConcurrentHashMap.newKeySet();
 
@@ -77,6 +78,8 @@ public final class Sender {
         upkeep.monitor("Reaching the primary database", Duration.ofSeconds(10), home::heartbeat);
         upkeep.repeat("Deleting markers", Duration.ofSeconds(1), cleaner::deleteConfirmed);
         upkeep.repeat("Sweeping old markers", Duration.ofMinutes(10), cleaner::sweep);
+        keeping = new KeepingWatch(settings.service(), database, problems);
+        upkeep.repeat("Looking for kept rows", KeepingWatch.INTERVAL, keeping::look);
         if (relay) {
             var watch = new RelayWatch(settings, database, problems);
             upkeep.repeat("Looking for unshipped messages", RelayWatch.INTERVAL, watch::look);
@@ -118,6 +121,7 @@ public final class Sender {
                     "The open transactions have " + HALVES_MAX + " publishes. Commit more often, or use publishAll.");
         }
         checks.notePrepare();
+        keeping.noteHalfMessage();
         var markers = new Markers(sql);
         Optional<Identity> recent = markers.canTestIdentity() ? home.recent() : Optional.empty();
         try {

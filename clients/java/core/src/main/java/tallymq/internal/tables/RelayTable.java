@@ -50,6 +50,16 @@ public record RelayTable(Sql sql) {
                 .orElseGet(() -> new Backlog(oldestMessage, "", "", ""));
     }
 
+    /** Returns whether a producer group keeps its sent rows. The table is optional, so it asks the catalog first. */
+    public boolean isKeeping(String group) throws SQLException {
+        String isReadable = sql.isPostgres()
+                ? "SELECT 1 WHERE has_table_privilege(to_regclass('tallymq_keeping'), 'SELECT')"
+                : "SELECT 1 FROM information_schema.tables "
+                        + "WHERE table_schema = DATABASE() AND table_name = 'tallymq_keeping'";
+        return sql.exists(isReadable)
+                && sql.exists("SELECT 1 FROM tallymq_keeping WHERE producer_group = ? AND keep_ms > 0", group);
+    }
+
     private static List<Object> valuesOf(Message message) {
         return List.of(
                 message.getTopic(),

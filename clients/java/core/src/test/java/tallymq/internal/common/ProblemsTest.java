@@ -22,12 +22,12 @@ class ProblemsTest {
         long longAgoNanos = System.nanoTime() - Duration.ofSeconds(10).toNanos();
         problems.noteFailure("Pruning", longAgoNanos, new TallyException("first"));
         problems.noteFailure("Pruning", System.nanoTime(), new TallyException("latest"));
-        assertThat(problems.failingLoops().values()).containsExactly("Pruning keeps failing: latest");
+        assertThat(problems.notices().values()).containsExactly("Pruning keeps failing: latest");
         assertThat(problems.current()).isEmpty();
 
         problems.clear("Pruning");
         problems.noteFailure("Pruning", System.nanoTime(), new TallyException("again"));
-        assertThat(problems.failingLoops()).isEmpty();
+        assertThat(problems.notices()).isEmpty();
     }
 
     @Test
