@@ -1949,18 +1949,20 @@ class MirrorSource(_message.Message):
     def __init__(self, site: _Optional[str] = ..., queue_count: _Optional[int] = ..., key_queues: _Optional[int] = ..., priority: bool = ..., retention_ms: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., is_retention_explicit: bool = ...) -> None: ...
 
 class MirrorCheckpoint(_message.Message):
-    __slots__ = ("queue", "offset", "visible_time_ms", "lost_from_time_ms", "lost_until_ms")
+    __slots__ = ("queue", "offset", "visible_time_ms", "lost_from_time_ms", "lost_until_ms", "idle_time_ms")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     VISIBLE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     LOST_FROM_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     LOST_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+    IDLE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     queue: int
     offset: int
     visible_time_ms: int
     lost_from_time_ms: int
     lost_until_ms: int
-    def __init__(self, queue: _Optional[int] = ..., offset: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lost_from_time_ms: _Optional[int] = ..., lost_until_ms: _Optional[int] = ...) -> None: ...
+    idle_time_ms: int
+    def __init__(self, queue: _Optional[int] = ..., offset: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lost_from_time_ms: _Optional[int] = ..., lost_until_ms: _Optional[int] = ..., idle_time_ms: _Optional[int] = ...) -> None: ...
 
 class BrowseForMirrorRequest(_message.Message):
     __slots__ = ("topic", "queue", "checkpoints", "groups", "record_bytes_max", "wait_ms")

@@ -467,18 +467,20 @@ class Copy(_message.Message):
     def __init__(self, origin: _Optional[_Union[Origin, _Mapping]] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., first_position: _Optional[int] = ..., is_plain: bool = ...) -> None: ...
 
 class Checkpoint(_message.Message):
-    __slots__ = ("queue", "offset", "visible_time_ms", "lost_from_time_ms", "lost_until_ms")
+    __slots__ = ("queue", "offset", "visible_time_ms", "lost_from_time_ms", "lost_until_ms", "idle_time_ms")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     VISIBLE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     LOST_FROM_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     LOST_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+    IDLE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     queue: int
     offset: int
     visible_time_ms: int
     lost_from_time_ms: int
     lost_until_ms: int
-    def __init__(self, queue: _Optional[int] = ..., offset: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lost_from_time_ms: _Optional[int] = ..., lost_until_ms: _Optional[int] = ...) -> None: ...
+    idle_time_ms: int
+    def __init__(self, queue: _Optional[int] = ..., offset: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lost_from_time_ms: _Optional[int] = ..., lost_until_ms: _Optional[int] = ..., idle_time_ms: _Optional[int] = ...) -> None: ...
 
 class StoreCopies(_message.Message):
     __slots__ = ("topic", "topic_id", "queue", "site", "version", "checkpoints", "missed", "batches", "copies")

@@ -59,6 +59,11 @@ class Checkpoint(Struct, frozen=True):
     visible_time_ms: int = 0
     lost_from_time_ms: int = 0
     lost_until_ms: int = 0
+    idle_time_ms: int = 0
+    """A time of the source at which the queue had nothing after `offset`, nor any held or due message. 0 if unknown.
+
+    Without it, a queue that nobody uses would look like one whose messages were never copied.
+    """
 
 
 class Disorder(Struct, frozen=True):

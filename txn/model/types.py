@@ -41,6 +41,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   A queue counts its redriven copies.
   A group stores the databases whose consumers must wait.
   A queue remembers what its former groups had read.
+  A mirror's checkpoint stores when its queue was last idle.
 """
 MACHINE_VERSION_MIN = 20
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -68,6 +69,7 @@ REDELIVERY_CHECKS_VERSION = 21
 REDRIVE_COUNTS_VERSION = 21
 DATABASE_EXCLUSIONS_VERSION = 21
 READ_RANGES_VERSION = 21
+IDLE_TIMES_VERSION = 21
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):

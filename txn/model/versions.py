@@ -13,7 +13,7 @@ from msgspec.structs import FieldInfo, fields
 
 from tallymq.txn.model import commands as c
 from tallymq.txn.model.access import AccessKey
-from tallymq.txn.model.mirror import Copy, Mirror
+from tallymq.txn.model.mirror import Checkpoint, Copy, Mirror
 from tallymq.txn.model.types import Batch, GroupOptions, QueueTarget, Quotas, Reset, Struct, TopicOptions
 
 Condition = Callable[[Any], object]
@@ -185,6 +185,7 @@ TABLE = (
     Since(21, Reset, "include_overtaken"),
     Since(21, Reset, "spares_unread"),
     Since(21, GroupOptions, "database_exclusions"),
+    Since(21, Checkpoint, "idle_time_ms"),
 )
 
 

@@ -16,10 +16,13 @@ from tallymq.txn.messages.queue import offset_at
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.mirror import Checkpoint, MirrorPosition
-from tallymq.txn.model.state import QueueEntry, QueueState
+from tallymq.txn.model.state import DelayedState, QueueEntry, QueueState
 from tallymq.txn.queries.epoch import EpochState
 
 Stream = dict[int, QueueState]
+
+IDLE_PERIOD_MS = 60_000
+"""How often `Checkpoint.idle_time_ms` advances. Each time, the target writes an entry for the stream."""
 
 
 class Span(NamedTuple):
@@ -56,7 +59,7 @@ def stream_of(draft: Draft, topic: str, topic_id: int, root: int) -> Stream:
 def copied_until_ms(draft: Draft, topic_id: int, root: int, site: str) -> int:
     """At a target: return a time of the source `site` before which every visible message of a stream was copied."""
     position = draft.get(keys.mirror_position_key(topic_id, root, site), MirrorPosition) or MirrorPosition(site)
-    time_ms = min((each.visible_time_ms for each in position.checkpoints), default=0)
+    time_ms = min((max(each.visible_time_ms, each.idle_time_ms) for each in position.checkpoints), default=0)
     return time_ms if position.disorder is None else position.disorder.earliest_ms(time_ms)
 
 
@@ -89,6 +92,24 @@ def resume(draft: Draft, stream: Stream, known: Sequence[Checkpoint], now_ms: in
             checkpoint = _rewound(checkpoint, offset, last_ms)
         found[number] = checkpoint
     return found, missed
+
+
+def with_idle_time(draft: Draft, queue: QueueState, checkpoint: Checkpoint, now_ms: int) -> Checkpoint:
+    """Return a checkpoint with its `idle_time_ms`. The view must have all that was committed by `now_ms`."""
+    if checkpoint.offset != queue.next_offset:
+        # If the source's time has stepped back, the unread messages may be older than the last idle time.
+        return replace(checkpoint, idle_time_ms=0)
+    queue_id = keys.queue_id_of(queue.topic_id, checkpoint.queue)
+    due = [keys.delayed_key(queue_id, due_ms, index=0, batch=0) for due_ms in (0, now_ms)]
+    if queue.held or (queue.delayed and draft.range(due[0], due[1], 1, DelayedState)):
+        return checkpoint
+    return idle_at(checkpoint, now_ms)
+
+
+def idle_at(checkpoint: Checkpoint, now_ms: int) -> Checkpoint:
+    """Return the checkpoint of a queue that is idle now. It changes only once in IDLE_PERIOD_MS."""
+    is_recent = 0 <= now_ms - checkpoint.idle_time_ms < IDLE_PERIOD_MS
+    return checkpoint if is_recent else replace(checkpoint, idle_time_ms=now_ms)
 
 
 def _rewound(old: Checkpoint, offset: int, visible_ms: int) -> Checkpoint:

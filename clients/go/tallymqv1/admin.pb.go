@@ -11265,7 +11265,10 @@ type MirrorCheckpoint struct {
 	// The start of the period whose messages the source has lost since they were read. [Unix ms, -2^63 to 2^63 - 1]
 	LostFromTimeMs int64 `protobuf:"varint,4,opt,name=lost_from_time_ms,json=lostFromTimeMs,proto3" json:"lost_from_time_ms,omitempty"`
 	// Its end; 0 = none. [Unix ms, -2^63 to 2^63 - 1]
-	LostUntilMs   int64 `protobuf:"varint,5,opt,name=lost_until_ms,json=lostUntilMs,proto3" json:"lost_until_ms,omitempty"`
+	LostUntilMs int64 `protobuf:"varint,5,opt,name=lost_until_ms,json=lostUntilMs,proto3" json:"lost_until_ms,omitempty"`
+	// A time at which the queue had nothing after the offset, nor any held or due message; 0 = unknown.
+	// [Unix ms, -2^63 to 2^63 - 1]
+	IdleTimeMs    int64 `protobuf:"varint,6,opt,name=idle_time_ms,json=idleTimeMs,proto3" json:"idle_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11331,6 +11334,13 @@ func (x *MirrorCheckpoint) GetLostFromTimeMs() int64 {
 func (x *MirrorCheckpoint) GetLostUntilMs() int64 {
 	if x != nil {
 		return x.LostUntilMs
+	}
+	return 0
+}
+
+func (x *MirrorCheckpoint) GetIdleTimeMs() int64 {
+	if x != nil {
+		return x.IdleTimeMs
 	}
 	return 0
 }
@@ -21739,13 +21749,15 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\bpriority\x18\x04 \x01(\bR\bpriority\x12!\n" +
 	"\fretention_ms\x18\x05 \x01(\x04R\vretentionMs\x12'\n" +
 	"\x0fretention_bytes\x18\x06 \x01(\x04R\x0eretentionBytes\x122\n" +
-	"\x15is_retention_explicit\x18\a \x01(\bR\x13isRetentionExplicit\"\xb7\x01\n" +
+	"\x15is_retention_explicit\x18\a \x01(\bR\x13isRetentionExplicit\"\xd9\x01\n" +
 	"\x10MirrorCheckpoint\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\rR\x05queue\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12&\n" +
 	"\x0fvisible_time_ms\x18\x03 \x01(\x03R\rvisibleTimeMs\x12)\n" +
 	"\x11lost_from_time_ms\x18\x04 \x01(\x03R\x0elostFromTimeMs\x12\"\n" +
-	"\rlost_until_ms\x18\x05 \x01(\x03R\vlostUntilMs\"\xdf\x01\n" +
+	"\rlost_until_ms\x18\x05 \x01(\x03R\vlostUntilMs\x12 \n" +
+	"\fidle_time_ms\x18\x06 \x01(\x03R\n" +
+	"idleTimeMs\"\xdf\x01\n" +
 	"\x16BrowseForMirrorRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12>\n" +

@@ -13,6 +13,7 @@ from time import monotonic
 
 import structlog
 from google.protobuf.message import DecodeError
+from msgspec.structs import replace
 
 from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic.batches import check_batch, describe_batch, hashes_of_keys
@@ -35,8 +36,9 @@ from tallymq.txn.model.commands import StoreCopies
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Finished, Mirror, MirrorPosition
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.types import Batch
+from tallymq.txn.model.types import IDLE_TIMES_VERSION, Batch
 from tallymq.txn.queries import lookup
+from tallymq.txn.queries.cross_shard import recorded_version
 from tallymq.txn.queries.departures import left_topic_ms
 from tallymq.txn.queries.mirror_groups import ALL_MS, advance_command, has_finished_after, is_member
 from tallymq.txn.queries.purges import short_of_purged
@@ -119,6 +121,8 @@ class Copier:
         page = await link.read(Read(name, self._queue, position.checkpoints, groups, *limits))
         self._require_active_owner()
         page.topic.check_target(self._topic)
+        if recorded_version(self._shard.view) < IDLE_TIMES_VERSION:
+            page = replace(page, checkpoints=tuple(replace(each, idle_time_ms=0) for each in page.checkpoints))
         if page.checkpoints != position.checkpoints:
             await self._store(page, position.version)
         self._lag_messages, self._lag_ms, self._copied_s = page.lag_messages, page.lag_ms, monotonic()

@@ -27,7 +27,7 @@ from tallymq.txn.consumption.group_options import options_of
 from tallymq.txn.model import bits
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.mirror import Copy, Finished, Origin
+from tallymq.txn.model.mirror import Checkpoint, Copy, Finished, Origin
 from tallymq.txn.queries import lookup, mirror_groups, mirror_stream
 from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
 from tallymq.txn.queries.mirror_stream import Span, Stream
@@ -65,16 +65,14 @@ class MirrorSource:
         topic = cluster.topic(request.topic)
         described = SourceTopic.of(cluster.name, topic)
         if request.queue >= described.stream_count:
-            # The target's topic has more queues than this one, so there is nothing to read.
-            with Tasks() as tasks:
-                await tasks.until_first(self._draining, timeout_s=request.wait_ms / 1_000)
-            return Page(described, request.checkpoints)
+            return await self._read_absent(request, described)
         shard = cluster.shard_of_queue(topic, request.queue)
         cluster.require_leader(shard)
         await self._wait(find_stream(shard, topic, request.queue), request)
         may_read(self._authorizer, principal, request)
+        read_ms = shard.clock_ms
         await cluster.catch_up(shard)
-        page = await self._read(shard, topic, request, described)
+        page = await self._read(shard, topic, request, described, read_ms)
         finished: list[Finished] = []
         for group in request.groups:
             await cluster.query_slice.pause()
@@ -87,6 +85,18 @@ class MirrorSource:
         filters = tuple(_filters(shard, request))
         return replace(page, finished=tuple(finished), purged_until_time_ms=purged_until_ms, filters=filters)
 
+    async def _read_absent(self, request: Read, described: SourceTopic) -> Page:
+        """The target's topic has more queues than this one, so there is nothing to read."""
+        cluster = self._cluster
+        with Tasks() as tasks:
+            await tasks.until_first(self._draining, timeout_s=request.wait_ms / 1_000)
+        read_ms = cluster.clock_ms
+        await cluster.catch_up(cluster.metadata)
+        if SourceTopic.of(cluster.name, cluster.topic(request.topic)) != described:
+            return Page(described, request.checkpoints)
+        known = request.checkpoints or (Checkpoint(request.queue, 0),)
+        return Page(described, tuple(mirror_stream.idle_at(each, read_ms) for each in known))
+
     async def _wait(self, stream: Stream, request: Read) -> None:
         offsets = {each.queue: each.offset for each in request.checkpoints}
         if request.wait_ms and all(queue.next_offset == offsets.get(number) for number, queue in stream.items()):
@@ -94,7 +104,7 @@ class MirrorSource:
                 grown = [tasks.start(self._cluster.wait_for_growth(request.topic, number)) for number in stream]
                 await tasks.until_first(self._draining, *grown, timeout_s=request.wait_ms / 1_000)
 
-    async def _read(self, shard: Shard, topic: TopicInfo, request: Read, described: SourceTopic) -> Page:
+    async def _read(self, shard: Shard, topic: TopicInfo, request: Read, described: SourceTopic, read_ms: int) -> Page:
         await self._cluster.query_slice.pause()
         draft, stream = reading(shard.view), find_stream(shard, topic, request.queue)
         checkpoints, missed = mirror_stream.resume(draft, stream, request.checkpoints, shard.clock_ms)
@@ -104,6 +114,11 @@ class MirrorSource:
             checkpoints[span.queue] = replace(
                 checkpoints[span.queue], offset=span.end_offset, visible_time_ms=span.visible_ms
             )
+        # Loading has yielded to other entries, so the draft may be outdated.
+        draft = reading(shard.view)
+        for number, queue in find_stream(shard, topic, request.queue).items():
+            if number in checkpoints:
+                checkpoints[number] = mirror_stream.with_idle_time(draft, queue, checkpoints[number], read_ms)
         return Page(
             described,
             tuple(checkpoints.values()),

@@ -209,6 +209,7 @@ COMMANDS += CROSS_SHARD + REFUNDS
 COMMANDS += IDENTITIES
 REDELIVER = c.Redeliver("g", "t", 1, 2, (3, 4), 1 << 63)
 COMMANDS.append(REDELIVER)
+IDLE_COPIES = c.StoreCopies("t", 5, 1, "a", 2, (Checkpoint(1, 2, idle_time_ms=1 << 41),), 0, (), ())
 REPAIRS = [
     c.Redeliver("g", "t", 1, 2, (3, 4), 1 << 63, checked_offsets=(5, 1 << 62)),
     c.ReapplyRange("g", 3, "t", 5, 1_023, 1 << 40, 1 << 41, 7, 1 << 42, 1 << 41, (8, 9), (10,), 2),
@@ -216,7 +217,7 @@ REPAIRS = [
     c.BeginReset("g", 5, Reset("t", "earliest", "", "r", True, 1, 2, appends=True, include_overtaken=True), ()),
     c.BeginReset("g", 5, Reset("t", "earliest", "", "r", True, 1, 2, spares_unread=True), ()),
 ]
-COMMANDS += REPAIRS
+COMMANDS += [*REPAIRS, IDLE_COPIES]
 BY_OFFSETS = [
     c.CommitOffset("g", "t", 5, 1_023, 1 << 40, True, True),
     c.SendBack("g", "t", 5, 1_023, 1 << 40, 7_200_000, True),
@@ -435,7 +436,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert {machine_version([command]) for command in SHIPMENTS} == {13}
     assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == 14
     assert {machine_version([command]) for command in STARTS} == {20}
-    assert machine_version(COMMANDS) == 21
+    assert machine_version(COMMANDS) == machine_version([IDLE_COPIES]) == 21
     assert machine_version([c.RaiseVersion(8)]) == 8
 
 

@@ -13,7 +13,7 @@ from tallymq.txn.messages.copies import position_of
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.draft import Draft, reading
-from tallymq.txn.model.mirror import Copy, Origin
+from tallymq.txn.model.mirror import Checkpoint, Copy, Origin
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.types import Identity
 from tallymq.txn.queries import lookup, mirror_groups, mirror_stream
@@ -393,3 +393,39 @@ def test_no_site_skips_an_unhandled_message_whatever_the_clocks_do(seed):
                 site.grow()
             case ["move"]:
                 active = site
+
+
+def idle_time_ms(source, checkpoint):
+    return mirror_stream.with_idle_time(
+        reading(source.view), source.stream()[0], checkpoint, source.now_ms
+    ).idle_time_ms
+
+
+def test_the_idle_time_advances_once_a_period():
+    paris = Site("paris")
+    checkpoint = Checkpoint(0, 0, idle_time_ms=paris.now_ms)
+    paris.now_ms += mirror_stream.IDLE_PERIOD_MS - 1
+    assert idle_time_ms(paris, checkpoint) == checkpoint.idle_time_ms
+    paris.now_ms += 1
+    assert idle_time_ms(paris, checkpoint) == paris.now_ms
+
+
+def test_a_queue_with_an_unread_message_is_not_idle(sites):
+    paris, _ = sites
+    assert idle_time_ms(paris, Checkpoint(0, 1, idle_time_ms=paris.now_ms)) == 0
+
+
+def test_a_queue_with_a_held_message_is_not_idle():
+    paris = Site("paris")
+    queue = replace(paris.stream()[0], held=1)
+    assert mirror_stream.with_idle_time(reading(paris.view), queue, Checkpoint(0, 0), paris.now_ms).idle_time_ms == 0
+
+
+def test_a_delayed_message_ends_the_idle_time_once_it_is_due():
+    paris = Site("paris")
+    due_ms = paris.now_ms + 1_000
+    delayed = replace(batch(1), delivery_times_ms=(due_ms,))
+    paris.do(c.Publish(Identity(1, 1, paris.now_ms), "", "", (delayed,)))
+    assert idle_time_ms(paris, Checkpoint(0, 0)) == paris.now_ms
+    paris.now_ms = due_ms + 1
+    assert idle_time_ms(paris, Checkpoint(0, 0)) == 0
