@@ -15,7 +15,6 @@ from tallymq import Tally
 from tallymq._base.records import numbered, outgoing
 from tallymq._db.steps import Plain, Statement, begin, now_ms
 from tallymq._outbox import rows as outbox
-from tallymq._outbox.reading import ROWS_MAX
 from tests.support.nodes import Cluster
 from tests.support.sdk.adapters import mariadb_bank, postgres_bank, sqlite_bank
 from tests.support.sdk.relay import Db
@@ -26,9 +25,8 @@ DATABASES = ("postgresql", "mysql", "sqlite")
 TOPIC = "transfers"
 KEYS = 10_000
 DAY_MS = 86_400_000
-COPIED_ROWS_MAX = 250_000
+COPY_STEP_MS = 60_000
 WAIT_S = 3_600
-_MESSAGE = "producer_group, topic, key_hash, delivery_time_ms, message_key, record"
 
 
 @contextlib.contextmanager
@@ -71,35 +69,28 @@ def drain(cluster: Cluster, db: Db, count: int, keep_sent: str | None) -> float:
         return (count - first) / (time.monotonic() - began)
 
 
-def copy_kept(db: Db, count: int, age_ms: int) -> None:
-    """Add copies of `count` kept rows, as if they had been shipped so long ago."""
-    shipped_ms = f"{now_ms() - age_ms} + (number - number % {ROWS_MAX}) / {ROWS_MAX}"
-    db.do(
-        f"INSERT INTO tallymq_sent (sent_ms, visible_ms, row_id, {_MESSAGE}) "
-        f"SELECT {shipped_ms}, {shipped_ms}, number, {_MESSAGE} "
-        f"FROM (SELECT ROW_NUMBER() OVER () AS number, copied.* FROM (SELECT * FROM tallymq_sent LIMIT {count}) "
-        "AS copied) AS numbered"
-    )
-
-
-def fill_kept(db: Db, count: int) -> None:
-    """Copy the kept rows to yesterday until there are `count`."""
-    present = db.count("tallymq_sent")
-    while present < count:
-        wanted = min(present, count - present, COPIED_ROWS_MAX)
-        copy_kept(db, wanted, DAY_MS)
-        present += wanted
+def copy_kept(db: Db, since_ms: int, copies: int, age_ms: int) -> None:
+    """Add copies of the rows that were kept since a time, as if they had been shipped so long before."""
+    for copy in range(copies):
+        earlier_ms = age_ms + copy * COPY_STEP_MS
+        db.do(
+            "INSERT INTO tallymq_sent (producer_group, topic, visible_ms, sent_ms, first_id, size_bytes, messages) "
+            f"SELECT producer_group, topic, visible_ms - {earlier_ms}, sent_ms - {earlier_ms}, first_id, size_bytes, "
+            f"messages FROM tallymq_sent WHERE sent_ms >= {since_ms}"
+        )
 
 
 def measure(cluster: Cluster, db: Db, options: argparse.Namespace) -> None:
+    began_ms = now_ms()
     drain(cluster, db, options.rows, "2d")
-    fill_kept(db, options.kept)
+    copy_kept(db, began_ms, options.kept // options.rows, DAY_MS // 2)
     rates: dict[str, list[float]] = {"without": [], "keeping": [], "keeping and pruning": []}
     for _ in range(options.rounds):
         rates["without"].append(drain(cluster, db, options.rows, None))
+        began_ms = now_ms()
         rates["keeping"].append(drain(cluster, db, options.rows, "2d"))
         # In a steady state, as many rows expire as are shipped.
-        copy_kept(db, options.rows, 3 * DAY_MS)
+        copy_kept(db, began_ms, 1, 3 * DAY_MS)
         rates["keeping and pruning"].append(drain(cluster, db, options.rows, "2d"))
     for name, found in rates.items():
         share = statistics.median(rate / plain for rate, plain in zip(found, rates["without"], strict=True))

@@ -4,6 +4,8 @@ from collections.abc import Generator
 
 from tallymq._db.steps import Rows, Statement, text
 
+MESSAGES = "tallymq_messages"
+"""The source table that the migration creates."""
 TABLES_MAX = 1_000
 """The most source tables that are listed."""
 

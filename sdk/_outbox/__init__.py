@@ -7,8 +7,9 @@ producer group work at a time. The table of the leases is `tallymq_relay`.
 - `shipper` is the loop. `schedule` has the pauses between its rounds, and `pacing` the length of one under load.
 - Each round takes the lease (`leaseholder`, with the SQL in `leases`) and finds rows (`reading`). It publishes them
   through `shipping`.
-- With `keep_sent`, a round moves its rows to `kept_rows`. `keeping` is the group's record of that. Between the rounds,
-  `keeper` puts rows back for a restored cluster (`resending`), and deletes old ones (`kept_upkeep`).
+- With `keep_sent`, a round moves its rows to `kept_rows`, in the format of `packing`. `keeping` is the group's record
+  of that. Between the rounds, `keeper` puts rows back for a restored cluster (`resending`), and deletes old ones
+  (`kept_upkeep`).
 - `legacy_rows` settles the rows that an earlier release has sent as half messages.
 - `other_groups` finds the rows that a renamed service has left behind.
 """

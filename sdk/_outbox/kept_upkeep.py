@@ -12,8 +12,8 @@ from tallymq._outbox.rows import begin_watched
 
 ASKED_MS = 10 * 60_000
 """A shorter time replaces a longer one once no process has asked for the longer one for this long."""
-PRUNED_ROWS_MAX = 2 * ROWS_MAX
-"""The most rows that one transaction deletes. One runs for each shipment while old rows are left, so it catches up."""
+PRUNED_PACKS_MAX = 2 * ROWS_MAX
+"""The most packs that one transaction deletes. One runs for each shipment while old ones are left, so it catches up."""
 PRUNED_TOPICS_MAX = 32
 _NEVER_MS = 2**63 - 1
 
@@ -65,16 +65,17 @@ def prune(dialect: str, known: Keeping, broker_ms: int, after: str) -> Generator
     # A clock that is ahead must not delete rows early, so both clocks have to agree.
     before_ms = min(broker_ms, (yield from clock_ms(dialect))) - known.keep_ms if known.keep_ms else _NEVER_MS
     yield from begin_watched(dialect, is_durable=False)
-    left = PRUNED_ROWS_MAX
+    left = PRUNED_PACKS_MAX
     newest_ms = 0
     is_done = False
     for _ in range(PRUNED_TOPICS_MAX):
         if is_done := not (topic := (yield from kept_rows.next_topic(group, after))):
             break
-        count, time_ms = yield from kept_rows.delete_oldest(group, topic, before_ms, left)
-        newest_ms = max(newest_ms, time_ms)
-        left -= count
-        if left <= 0:
+        deleted, has_more = yield from kept_rows.delete_oldest(group, topic, before_ms, left)
+        if deleted:
+            newest_ms = max(newest_ms, deleted[-1].visible_ms)
+        left -= len(deleted)
+        if has_more:
             break
         after = topic
     if newest_ms:

@@ -68,7 +68,7 @@ class Published:
     """What a shipper has learned from the broker since its last round."""
 
     numbers: list[int] = field(default_factory=list)
-    """The ids of the rows that this shipper has published."""
+    """The ids of the last round's rows that this shipper has published."""
     names: list[bytes] = field(default_factory=list)
     """The rows that an earlier shipper has published, encoded by `rows.names_of`."""
     token_min: int = 0
@@ -233,11 +233,13 @@ def _finish(
     if not (yield from _raise_token(last, token)):
         yield Statement("ROLLBACK")
         return 0
-    numbers = [*published.numbers, *(yield from rows.named(published.names))]
-    if last.keeping is None:
-        yield from rows.delete(dialect, numbers)
-    else:
-        yield from kept_rows.keep(dialect, numbers, published.time_ms)
+    named = yield from rows.named(published.names)
+    numbers = [*published.numbers, *(row.number for row in named)]
+    yield from rows.delete(dialect, numbers)
+    if last.keeping is not None:
+        # A row may be named twice: by this shipper, and by a shard that remembers it.
+        known = {row.number: row for row in (*last.rows, *named)}
+        yield from kept_rows.keep(last.group, [known[each] for each in sorted(set(numbers))], published.time_ms)
         yield from _follow_token(last.group, last.token, token)
     return token
 

@@ -5,7 +5,7 @@ A resend for another cluster or epoch has three steps: `begin` stops all shippin
 restore, any shipper starts over from the same history, and finds fewer rows left to put back.
 """
 
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import NamedTuple
 
 from tallymq._base.formats import time_text
@@ -13,11 +13,9 @@ from tallymq._db.steps import Plain, Rows, Statement, number
 from tallymq._inbox.sql.pruning import clock_ms
 from tallymq._outbox import keeping, kept_rows, leases
 from tallymq._outbox.keeping import NOWHERE, History, Keeping
-from tallymq._outbox.kept_rows import Position, Selection
-from tallymq._outbox.rows import begin_watched
+from tallymq._outbox.kept_rows import Pack, Selection
+from tallymq._outbox.rows import Row, begin_watched
 
-PAGES_MAX = 8
-"""The most pages of `kept_rows.page` in one transaction. On SQLite the application waits for it."""
 UNKEPT_MS = 10 * 60_000
 """How long a shipper that has kept no rows is reported."""
 
@@ -104,24 +102,20 @@ def start_counting(dialect: str, known: Keeping) -> Plain:
 def put_back(dialect: str, former: History, target: History, selection: Selection) -> Generator[Statement, Rows, bool]:
     """Put some rows of a selection back, and return whether more may be left. Raises Overruled."""
     yield from _lock(dialect, selection.group, former, target)
-    after = selection.start
-    for _ in range(PAGES_MAX):
-        if not (positions := (yield from kept_rows.page(selection, after))):
-            break
-        yield from put_back_counted(dialect, selection, positions)
-        after = positions[-1]
+    if packs := (yield from kept_rows.page(selection, selection.start)):
+        yield from put_back_counted(dialect, selection, packs, lambda _row: True)
     yield Statement("COMMIT")
-    return bool(positions)
+    return bool(packs)
 
 
-def put_back_counted(dialect: str, selection: Selection, positions: list[Position]) -> Plain:
-    """Put rows of one page back and count them, in the caller's transaction."""
-    yield from kept_rows.put_back(dialect, selection, positions)
-    id_max = max(each.row_id for each in positions)
+def put_back_counted(dialect: str, selection: Selection, packs: list[Pack], is_wanted: Callable[[Row], bool]) -> Plain:
+    """Put the wanted rows of one page back and count them, in the caller's transaction."""
+    moved = yield from kept_rows.put_back(dialect, selection, packs, is_wanted)
+    id_max = max((row.number for row in moved), default=0)
     yield Statement(
         "UPDATE tallymq_keeping SET resend_rows = resend_rows + ?, "
         "resend_id_max = CASE WHEN resend_id_max < ? THEN ? ELSE resend_id_max END WHERE producer_group = ?",
-        [len(positions), id_max, id_max, selection.group],
+        [len(moved), id_max, id_max, selection.group],
     )
 
 

@@ -7,7 +7,7 @@ Invariants:
 """
 
 import struct
-from collections.abc import Collection, Generator, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -24,6 +24,7 @@ from tallymq._db.steps import (
     insert_as_json,
     now_ms,
     number,
+    text,
 )
 from tallymq.databases import schema
 
@@ -35,7 +36,7 @@ INSERT_BYTES_MAX = 1024 * 1024
 WAITING = "WHERE producer_group = ? AND txn_id = '' AND refusal IS NULL AND row_id > ?"
 _COLUMNS = "producer_group, topic, key_hash, txn_id, message_key, record, delivery_time_ms, created_ms"
 """The columns to insert. Stored data: `txn_id` has no default in older tables, and queries would miss a NULL."""
-DELETE_LISTED = "DELETE FROM tallymq_outbox WHERE row_id IN (SELECT unnest(CAST(string_to_array(?, ',') AS bigint[])))"
+_DELETE_LISTED = "DELETE FROM tallymq_outbox WHERE row_id IN (SELECT unnest(CAST(string_to_array(?, ',') AS bigint[])))"
 """For PostgreSQL: one text for any number of rows, which the driver and the server need not parse again."""
 _NAME = struct.Struct(">qQ")
 
@@ -59,10 +60,9 @@ def key_hash(outgoing: Outgoing) -> int:
 
 def defer(group: str, messages: Sequence[Outgoing]) -> Plain:
     """Insert messages into the outbox, in the application's transaction: with one statement, unless they are many."""
-    for chunk in _statement_sized(messages):
-        rows = [(group, each.topic, key_hash(each), each.key, each.record, each.delivery_time_ms) for each in chunk]
-        marks = ", ".join(["(?, ?, ?, '', ?, ?, ?, ?)"] * len(rows))
-        values = [value for row in rows for value in (*row, now_ms())]
+    for chunk in statement_sized(messages, lambda each: len(each.record)):
+        marks = ", ".join(["(?, ?, ?, '', ?, ?, ?, ?)"] * len(chunk))
+        values = [value for each in chunk for value in _values_of(group, each)]
         yield Statement(f"INSERT INTO tallymq_outbox ({_COLUMNS}) VALUES {marks}", values)  # noqa: S608 - only "?"
 
 
@@ -79,15 +79,38 @@ def defer_many(dialect: str, group: str, messages: Sequence[Outgoing]) -> Plain:
     yield insert_as_json("tallymq_outbox", _COLUMNS, rows)
 
 
-def _statement_sized(messages: Sequence[Outgoing]) -> Iterator[Sequence[Outgoing]]:
-    start = size = 0
-    for at, each in enumerate(messages):
-        size += len(each.record)
-        if at > start and (size > INSERT_BYTES_MAX or at - start == schema.IDS_MAX // 4):
-            yield messages[start:at]
-            start, size = at, len(each.record)
-    if messages:
-        yield messages[start:]
+def insert_again(dialect: str, group: str, rows: Sequence[Row]) -> Plain:
+    """Insert rows that had left the outbox, under their former ids, in the caller's transaction."""
+    overriding = " OVERRIDING SYSTEM VALUE" if dialect == "postgresql" else ""
+    for chunk in statement_sized(rows, lambda each: len(each.outgoing.record), schema.IDS_MAX // 5):
+        ids = [row.number for row in chunk]
+        taken = yield Statement(f"SELECT 1 FROM tallymq_outbox WHERE {one_of('row_id', ids)} LIMIT 1", ids)  # noqa: S608 - only "?"
+        if taken.rows or len(set(ids)) < len(ids):
+            # The outbox's numbering was reset, so ids no longer give an order. New ids at least let the rows be sent.
+            yield from defer(group, [row.outgoing for row in chunk])
+            continue
+        marks = ", ".join(["(?, ?, ?, ?, '', ?, ?, ?, ?)"] * len(chunk))
+        values = [value for row in chunk for value in (row.number, *_values_of(group, row.outgoing))]
+        yield Statement(f"INSERT INTO tallymq_outbox (row_id, {_COLUMNS}){overriding} VALUES {marks}", values)  # noqa: S608 - only "?"
+
+
+def _values_of(group: str, message: Outgoing) -> tuple[object, ...]:
+    return (group, message.topic, key_hash(message), message.key, message.record, message.delivery_time_ms, now_ms())
+
+
+def statement_sized[Item](
+    items: Sequence[Item], size_of: Callable[[Item], int], count_max: int = schema.IDS_MAX // 4
+) -> Iterator[Sequence[Item]]:
+    """Yield the items in chunks of at most INSERT_BYTES_MAX. A larger item is alone in its chunk."""
+    start = total = 0
+    for at, size in enumerate(map(size_of, items)):
+        total += size
+        if at > start and (total > INSERT_BYTES_MAX or at - start == count_max):
+            yield items[start:at]
+            start = at
+            total = size
+    if items:
+        yield items[start:]
 
 
 def is_waiting(hashes: Sequence[int], with_rejected: bool = False) -> Generator[Statement, Rows, bool]:
@@ -138,13 +161,18 @@ def names_of(rows: Sequence[Row]) -> bytes:
     return b"".join([_NAME.pack(row.number, xxhash.xxh64_intdigest(row.outgoing.record)) for row in rows])
 
 
-def named(names: Sequence[bytes]) -> Generator[Statement, Rows, list[int]]:
-    """Return the ids of the rows that `names_of` has encoded in `names`, and that still exist."""
+def named(names: Sequence[bytes]) -> Generator[Statement, Rows, list[Row]]:
+    """Return the rows that `names_of` has encoded in `names`, and that still exist."""
     wanted = {name for each in names for name in _NAME.iter_unpack(each)}
-    found: list[int] = []
+    found: list[Row] = []
+    query = "SELECT row_id, topic, message_key, record, delivery_time_ms FROM tallymq_outbox WHERE row_id IN"
     for chunk, marks in chunks(sorted({row_id for row_id, _hash in wanted})):
-        rows: Any = yield Statement(f"SELECT row_id, record FROM tallymq_outbox WHERE row_id IN ({marks})", chunk)  # noqa: S608 - only "?"
-        found += [int(each) for each, record in rows.rows if (int(each), xxhash.xxh64_intdigest(record)) in wanted]
+        rows: Any = yield Statement(f"{query} ({marks})", chunk)
+        found += [
+            Row(int(row_id), Outgoing(text(topic), bytes(key), bytes(record), int(time_ms)))
+            for row_id, topic, key, record, time_ms in rows.rows
+            if (int(row_id), xxhash.xxh64_intdigest(record)) in wanted
+        ]
     return found
 
 
@@ -161,7 +189,7 @@ def shipped_in(group: str, identities: Sequence[str]) -> Generator[Statement, Ro
 def delete(dialect: str, numbers: Sequence[int]) -> Plain:
     """Delete rows, in a shipper's transaction."""
     if dialect == "postgresql" and numbers:
-        yield Statement(DELETE_LISTED, [",".join(map(str, numbers))])
+        yield Statement(_DELETE_LISTED, [",".join(map(str, numbers))])
         return
     for chunk, marks in chunks(numbers):
         sql = f"DELETE FROM tallymq_outbox WHERE row_id IN ({marks})"  # noqa: S608 - only "?"

@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 import msgspec
 
 from tallymq._base.records import RECORD_BYTES_MAX, Outgoing, numbered, outgoing
+from tallymq._db.source_tables import MESSAGES
 from tallymq._inbox.causes import with_derived_id
 from tallymq._relay.identity import Numbering
 from tallymq._relay.layout import UNIX_S_MIN
-from tallymq._relay.table import MESSAGES
 from tallymq.exceptions import TallyError
 from tallymq.proto import timestamps
 from tallymq.proto.derived_ids import REPEATED, derivation_of

@@ -4,11 +4,11 @@ import re
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from tallymq._db.source_tables import quoted
+from tallymq._db.source_tables import MESSAGES, quoted
 from tallymq._db.steps import Rows, Statement, text
 from tallymq._relay.catalog import Column, columns_of
 from tallymq._relay.identity import Epoch, Numbering
-from tallymq._relay.table import DEFAULT_COLUMNS, IDENTIFIER, MESSAGES, Table
+from tallymq._relay.table import DEFAULT_COLUMNS, IDENTIFIER, Table
 from tallymq.exceptions import ConfigurationError
 
 MIGRATE_HINT = "Create it with the SQL that `tallymq migrate` prints."

@@ -1,22 +1,18 @@
-"""The SQL of `relay resend`, which puts kept rows back into the outbox after a loss that no shipper can see.
+"""The steps of `relay resend`, which puts kept rows back into the outbox after a loss that no shipper can see.
 
 Nobody knows which of the rows the receivers have applied. If a key has several, a receiver may lack an earlier row and
 have a later one, so the earlier row would set the key back. On a key-ordered topic such a row counts as overtaken.
 """
 
-# ruff: noqa: S608 - the SQL holds only constants and "?"
-
 import enum
-from collections.abc import Collection, Generator, Sequence
+from collections.abc import Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass
 
-from tallymq._db.steps import Plain, Rows, Statement, number
+from tallymq._db.steps import Plain, Rows, Statement
 from tallymq._outbox import keeping, kept_rows, leases, resending
-from tallymq._outbox.kept_rows import SELECTED, Selection
-from tallymq._outbox.rows import begin_watched
+from tallymq._outbox.kept_rows import Selection
+from tallymq._outbox.rows import Row, begin_watched
 from tallymq.exceptions import ConfigurationError
-
-_KEYED = f"{SELECTED} AND key_hash <> 0"
 
 
 class Overtaken(enum.Enum):
@@ -60,7 +56,7 @@ def plan(dialect: str, group: str, topic: str, since_ms: int) -> Generator[State
     for known in groups:
         name = known.producer_group
         for each in [topic] if topic else (yield from kept_rows.topics(name)):
-            part = yield from _count(Selection(name, each, visible_ms=since_ms, sent_ms=since_ms))
+            part, _last_ids = yield from _count(Selection(name, each, visible_ms=since_ms, sent_ms=since_ms))
             if part.rows:
                 parts.append(part)
         if since_ms < known.complete_ms:
@@ -85,32 +81,39 @@ def resend(
     done = []
     for each in planned:
         selection = Selection(each.group, each.topic, visible_ms=since_ms, sent_ms=since_ms)
-        part = yield from _count(selection)
+        part, last_ids = yield from _count(selection)
         if part.overtaken and overtaken is Overtaken.REFUSE and each.topic in ordered:
             yield Statement("ROLLBACK")
             return None
-        skipped = (yield from _overtaken_ids(selection)) if overtaken is Overtaken.SKIP else set[int]()
-        yield from _put_back(dialect, selection, skipped)
+        yield from _put_back(dialect, selection, last_ids if overtaken is Overtaken.SKIP else {})
         done.append(part)
     yield Statement("COMMIT")
     return done
 
 
-def _count(selection: Selection) -> Generator[Statement, Rows, Part]:
-    sql = f"SELECT (SELECT COUNT(*) {SELECTED}), COUNT(*) - COUNT(DISTINCT key_hash) {_KEYED}"
-    ((rows, overtaken),) = (yield Statement(sql, [*selection, *selection])).rows
-    return Part(selection.group, selection.topic, number(rows), number(overtaken))
-
-
-def _overtaken_ids(selection: Selection) -> Generator[Statement, Rows, set[int]]:
-    numbered = f"SELECT row_id, MAX(row_id) OVER (PARTITION BY key_hash) AS last_id {_KEYED}"
-    found = yield Statement(f"SELECT row_id FROM ({numbered}) AS numbered WHERE row_id < last_id", selection)
-    return {number(row_id) for (row_id,) in found.rows}
-
-
-def _put_back(dialect: str, selection: Selection, skipped: Collection[int]) -> Plain:
+def _count(selection: Selection) -> Generator[Statement, Rows, tuple[Part, dict[bytes, int]]]:
+    """Count a selection's rows, and return the id of each key's last row too."""
+    rows = 0
+    keyed = 0
+    last_ids: dict[bytes, int] = {}
     after = selection.start
-    while positions := (yield from kept_rows.page(selection, after)):
-        if wanted := [each for each in positions if each.row_id not in skipped]:
-            yield from resending.put_back_counted(dialect, selection, wanted)
-        after = positions[-1]
+    while packs := (yield from kept_rows.page(selection, after)):
+        for row in (row for pack in packs for row in pack.rows):
+            rows += 1
+            if key := row.outgoing.key:
+                keyed += 1
+                last_ids[key] = max(row.number, last_ids.get(key, row.number))
+        after = packs[-1].position
+    return Part(selection.group, selection.topic, rows, keyed - len(last_ids)), last_ids
+
+
+def _put_back(dialect: str, selection: Selection, last_ids: Mapping[bytes, int]) -> Plain:
+    """Put a selection back. Of the keys in `last_ids`, only those rows go."""
+
+    def is_wanted(row: Row) -> bool:
+        return row.number == last_ids.get(row.outgoing.key, row.number)
+
+    after = selection.start
+    while packs := (yield from kept_rows.page(selection, after)):
+        yield from resending.put_back_counted(dialect, selection, packs, is_wanted)
+        after = packs[-1].position

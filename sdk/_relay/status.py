@@ -7,12 +7,13 @@ from dataclasses import dataclass
 
 from tallymq._base.formats import time_text
 from tallymq._db.reach import require_all_rows
+from tallymq._db.source_tables import MESSAGES
 from tallymq._db.steps import Rows, Statement, begin, now_ms, number, text
 from tallymq._outbox import keeping, resending
 from tallymq._relay.catalog import columns_of
 from tallymq._relay.encoding import time_of
 from tallymq._relay.layout import MIGRATE_HINT, layout_of, text_as_bytes
-from tallymq._relay.table import MESSAGES, Table
+from tallymq._relay.table import Table
 from tallymq.databases import schema
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.refusals import BY_NAME, Error

@@ -7,10 +7,10 @@ from itertools import accumulate
 
 from tallymq._base.records import check_name
 from tallymq._db.lexer import COMMENT_OPENERS
+from tallymq._db.source_tables import MESSAGES
 from tallymq.databases.schema import table_names
 from tallymq.exceptions import ConfigurationError, Refused
 
-MESSAGES = "tallymq_messages"
 DEFAULT_COLUMNS = {
     "id": "id",
     "topic": "topic",

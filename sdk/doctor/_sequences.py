@@ -7,9 +7,8 @@ Rows are sent in the order of their ids, so new rows then overtake the waiting r
 
 from collections.abc import Generator
 
-from tallymq._db.source_tables import quoted, tables
+from tallymq._db.source_tables import MESSAGES, quoted, tables
 from tallymq._db.steps import Rows, Statement, is_readable, number, text
-from tallymq._relay.table import MESSAGES
 from tallymq.doctor._finding import Finding, Findings
 
 _OWN = ("tallymq_outbox", MESSAGES, "tallymq_rejected")

@@ -7,14 +7,14 @@ from collections.abc import Generator
 
 from tallymq._db.errors import first_line
 from tallymq._db.reach import require_all_rows
-from tallymq._db.source_tables import quoted, tables
+from tallymq._db.source_tables import MESSAGES, quoted, tables
 from tallymq._db.steps import Rows, Statement, is_readable, number, text
 from tallymq._db.tables import is_forbidden
 from tallymq._relay.catalog import columns_of
 from tallymq._relay.encoding import time_of
 from tallymq._relay.layout import as_time
 from tallymq._relay.notes import Registration, find
-from tallymq._relay.table import IDENTIFIER, MESSAGES, table_of
+from tallymq._relay.table import IDENTIFIER, table_of
 from tallymq.databases.schema import CLOCK_MS
 from tallymq.doctor._backlog import STRANDED_MINUTES, WAITED
 from tallymq.doctor._finding import Finding, Findings

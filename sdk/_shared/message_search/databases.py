@@ -16,6 +16,7 @@ from typing import Literal
 
 from google.protobuf.message import DecodeError
 
+from tallymq._db.source_tables import MESSAGES
 from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq._db.visibility import Unreadable, may_have_rows, require_unfiltered
 from tallymq._inbox.sql import pruning
@@ -27,7 +28,9 @@ from tallymq.proto.headers import INBOX_PRUNED, KEYS_HEADER, inbox_id, outbox_id
 from tallymq.proto.messaging_pb2 import Record
 from tallymq.proto.sagas import belongs_to_saga, key_prefix
 
-OUTBOX, MESSAGES, REJECTED, MARKERS = "tallymq_outbox", "tallymq_messages", "tallymq_rejected", "tallymq_txn"
+OUTBOX = "tallymq_outbox"
+REJECTED = "tallymq_rejected"
+MARKERS = "tallymq_txn"
 INBOX = "tallymq_inbox"
 PAGE = 16
 """Outbox rows per query. Each may have megabytes."""

@@ -10,6 +10,7 @@ from functools import partial
 from tallymq._db import source_tables
 from tallymq._db.access import OwnConnection
 from tallymq._db.background_sql import Make
+from tallymq._db.source_tables import MESSAGES
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_missing_table
 from tallymq._db.visibility import require_unfiltered
@@ -19,8 +20,6 @@ from tallymq._pruning.pruning import Call
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2
-
-MESSAGES = "tallymq_messages"
 
 
 async def outbox_doubt(call: Call, sender: OwnConnection, topic: str) -> str:
@@ -56,7 +55,7 @@ async def _awaits_resend(call: Call, sender: OwnConnection, topic: str) -> bool:
 def _groups_with_kept_rows(topic: str, dialect: str) -> Generator[Statement, Rows, list[Keeping]]:
     groups = []
     for known in (yield from keeping.find_all(dialect)):
-        if topic in (yield from kept_rows.topics(known.producer_group)):
+        if (yield from kept_rows.has_topic(known.producer_group, topic)):
             groups.append(known)  # noqa: PERF401 - a comprehension cannot yield
     return groups
 

@@ -1,6 +1,8 @@
 """`keep_sent` keeps each shipped row for its time, whichever process of the group ships it."""
 
+import contextlib
 import logging
+import re
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -11,7 +13,8 @@ from tallymq._db import left_behind
 from tallymq._outbox import keeper, keeping, kept_upkeep, leases, rows
 from tallymq._runtime import unshipped
 from tallymq.doctor import examine
-from tests.support.sdk.keeping import HOUR_MS, age, commit, send, sender, state
+from tests.support.paths import ROOT
+from tests.support.sdk.keeping import HOUR_MS, age, commit, kept_count, send, sender, state
 from tests.support.sdk.outbox import shipped_bodies
 from tests.support.sdk.relay import every_dialect
 from tests.support.waiting import WAIT_S, wait_for
@@ -37,8 +40,45 @@ def test_a_shipped_row_is_kept_and_sent_once(memory_broker, db):
         send(tally, db, [1, 2])
         send(tally, db, [3])
     assert shipped_bodies(memory_broker) == [1, 2, 3]
-    assert db.count("tallymq_sent") == 3
+    assert kept_count(db) == 3
     assert state(db).unkept_ms == 0
+
+
+@every_dialect
+def test_a_shipment_takes_a_row_for_each_topic_and_each_minute_of_delivery(memory_broker, db):
+    due = datetime.now(UTC).replace(second=0, microsecond=0) + timedelta(days=1)
+    with (
+        sender(memory_broker, db) as tally,
+        contextlib.closing(db.connect()) as connection,
+        tally.transaction(connection) as tx,
+    ):
+        for number in range(1, 31):
+            tx.publish("transfers", number, key="k")
+            tx.publish("notices", number, key="k")
+            tx.publish("transfers", number, key="k", deliver_at=due + timedelta(seconds=number))
+    assert db.count("tallymq_sent") == 3
+    assert kept_count(db) == 90
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("db", ["postgresql"], indirect=True)
+def test_postgresql_spends_no_time_on_compressing_kept_rows(memory_broker, db):
+    with sender(memory_broker, db) as tally:
+        send(tally, db, ["x" * 100_000])
+    assert db.ask("SELECT pg_column_size(messages) >= size_bytes FROM tallymq_sent") == [(True,)]
+
+
+@every_dialect
+def test_the_statement_of_the_guide_erases_a_key(memory_broker, db):
+    with sender(memory_broker, db) as tally:
+        send(tally, db, [1], key="customer-17")
+        send(tally, db, [2], key="customer-18")
+    guide = (ROOT / "docs/guides/resending.md").read_text("utf-8")
+    statement = re.search(r"^DELETE FROM tallymq_sent .*", guide, re.MULTILINE)[0]
+    if db.dialect == "sqlite":
+        statement = re.sub(r"POSITION\(.*\)", re.search(r"`(INSTR.*?)`", guide)[1], statement)
+    db.do(statement)
+    assert kept_count(db) == 1
 
 
 def test_without_the_option_nothing_is_kept_and_the_tables_are_not_needed(memory_broker, db):
@@ -77,7 +117,7 @@ def test_a_process_without_the_option_keeps_the_rows_of_its_group_and_says_so(me
             wait_for("the setting", lambda: state(db), WAIT_S)
         send(plain, db, [2])
         wait_for("the warning", lambda: "as another process has asked" in caplog.text, WAIT_S)
-    assert db.count("tallymq_sent") == 1
+    assert kept_count(db) == 1
 
 
 def test_switching_on_supersedes_a_shipper_that_keeps_nothing(db):
@@ -122,22 +162,23 @@ def test_off_deletes_all_kept_rows(memory_broker, db):
     with sender(memory_broker, db, keep_sent="off") as tally:
         send(tally, db, [2])
         wait_for("the end of keeping", lambda: state(db) is None, WAIT_S)
-    assert db.count("tallymq_sent") == 0
+    assert kept_count(db) == 0
 
 
 @every_dialect
 @pytest.mark.usefixtures("quick_upkeep")
 def test_old_rows_are_deleted_and_a_delayed_one_only_after_it_was_due(memory_broker, db, monkeypatch):
-    monkeypatch.setattr(kept_upkeep, "PRUNED_ROWS_MAX", 2)
+    monkeypatch.setattr(kept_upkeep, "PRUNED_PACKS_MAX", 1)
     with sender(memory_broker, db) as tally:
-        send(tally, db, range(5))
+        send(tally, db, range(3))
+        send(tally, db, [3, 4])
         send(tally, db, range(3), "notices")
         send(tally, db, [5], delay=timedelta(days=2))
         db.do("UPDATE tallymq_keeping SET complete_ms = 1")
         age(db, 3 * DAY_MS)
         send(tally, db, [6])
-        wait_for("the pruning", lambda: db.count("tallymq_sent") <= 2, WAIT_S)
-    assert db.count("tallymq_sent") == 2
+        wait_for("the pruning", lambda: kept_count(db) <= 2, WAIT_S)
+    assert kept_count(db) == 2
     assert state(db).complete_ms > 1
 
 
@@ -152,7 +193,7 @@ def test_no_row_is_deleted_while_the_cluster_cannot_be_reached(memory_broker, db
             age(db, 3 * DAY_MS)
             caplog.clear()
             wait_for("two more tries", lambda: caplog.text.count("cannot be deleted now") >= 2, WAIT_S)
-            assert db.count("tallymq_sent") == 1
+            assert kept_count(db) == 1
 
 
 def test_the_doctor_compares_the_time_with_the_last_backup(memory_broker, db):
@@ -164,11 +205,12 @@ def test_the_doctor_compares_the_time_with_the_last_backup(memory_broker, db):
     assert "A restore would lose" in problems_of(db, last_backup=now - timedelta(days=3))[0]
 
 
-def test_a_process_of_the_group_that_sends_half_messages_says_that_it_keeps_none(memory_broker, db, monkeypatch):
+def test_a_process_with_half_messages_says_that_it_keeps_none_even_without_the_outbox(memory_broker, db, monkeypatch):
     monkeypatch.setattr(left_behind, "LOOK_S", 0.05)
     monkeypatch.setattr(unshipped, "IDLE_S", 0.05)
     with sender(memory_broker, db) as tally:
         send(tally, db, [1])
+    db.do("DROP TABLE tallymq_outbox")
     with Tally(memory_broker.url, group="bank", database=db.url) as tally:
         tally.start()
         commit(tally, db, [2])

@@ -6,14 +6,17 @@ import shutil
 import sqlite3
 from datetime import UTC, datetime, timedelta
 
+import grpc
 import pytest
 
 from tallymq import Tally
 from tallymq._db import left_behind
-from tallymq._outbox import keeper, kept_rows, resending
+from tallymq._outbox import keeper, kept_rows
 from tallymq._outbox.keeping import NOWHERE
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import refusal_error
+from tallymq.proto.messaging_pb2 import FindDataEndRequest
+from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tallymq.proto.refusals import Error
 from tests.support.nodes import Cluster
 from tests.support.restores import recover_from, restore
@@ -51,7 +54,8 @@ def lost(cluster, db, backups):
         send(tally, db, [0, 1])
         age(db)
         tally.admin.create_backup(backups)
-        send(tally, db, [2, 3, 4], keys=["lost"])
+        send(tally, db, [2], keys=["lost"])
+        send(tally, db, [3, 4], keys=["lost"])
     restore(cluster, backups)
 
 
@@ -133,7 +137,6 @@ def test_after_a_kill_half_way_and_a_second_restore_no_row_is_missing(lost, clus
         return (yield from page(selection, after))[:1]
 
     with monkeypatch.context() as patch:
-        patch.setattr(resending, "PAGES_MAX", 1)
         patch.setattr(kept_rows, "page", dying_after_one_row)
         with sender(cluster, db) as tally:
             tally.start()
@@ -191,6 +194,33 @@ def test_a_second_site_gets_what_its_mirror_had_not_copied(tmp_path, db, monkeyp
         monkeypatch.setattr(keeper, "RESENDING_LOOK_S", 0)
         commit(old, db, [5])
         wait_for_resend(db, "paris", 0)
+
+
+@pytest.mark.long
+@pytest.mark.sample(1, rest="soak")
+@pytest.mark.parametrize("is_in_source", [True, False])
+def test_a_queue_that_was_never_used_causes_no_resend_and_no_gap(tmp_path, db, is_in_source):
+    with (
+        site(tmp_path / "paris", "paris") as paris,
+        site(tmp_path / "tokyo", "tokyo") as tokyo,
+        Tally(tokyo.url) as operator,
+        grpc.insecure_channel(tokyo.addresses) as channel,
+    ):
+        paris.create_topic("notes", 2 if is_in_source else 1)
+        tokyo.create_topic("notes", 2)
+        with sender(paris, db) as old:
+            send(old, db, [0, 1], "notes")
+            age(db)
+            operator.admin.create_mirror("from-paris", servers=paris.addresses, topics="notes")
+            request = FindDataEndRequest(topic="notes", cluster="paris")
+            wait_for("both queues", lambda: MessagingStub(channel).FindDataEnd(request).end_time_ms, WAIT_S)
+            operator.admin.delete_mirror("from-paris")
+            send(old, db, [2], "notes")
+        with sender(tokyo, db) as new:
+            new.start()
+            wait_for_resend(db, "tokyo", 0)
+    assert state(db).resend_rows == 1
+    assert state(db).gap_until_ms == 0
 
 
 @pytest.mark.soak

@@ -4,8 +4,10 @@ import json
 
 import pytest
 
+from tallymq._base.records import outgoing
+from tallymq._outbox import rows
 from tallymq.cli.exits import Exit
-from tests.support.sdk.keeping import age, commit, send, sender
+from tests.support.sdk.keeping import age, commit, kept_count, send, sender
 from tests.support.sdk.outbox import Seen
 from tests.support.sdk.relay import every_dialect
 from tests.support.waiting import WAIT_S
@@ -46,6 +48,7 @@ def test_a_key_ordered_topic_needs_a_choice_for_overtaken_rows(resend, db):
 def test_skipping_overtaken_rows_leaves_the_last_of_each_key(resend, db):
     assert resend("--skip-overtaken", "--yes").code == Exit.OK
     assert db.bodies() == [b"2", b"3"]
+    assert kept_count(db) == 2
 
 
 @every_dialect
@@ -61,10 +64,11 @@ def test_the_rows_go_out_before_newer_ones_although_the_shard_remembers_them(res
     assert [each for each in bodies if each != 3] == [0, 1, 2, 1, 2, 4]
 
 
-def test_a_row_whose_id_is_in_use_again_is_still_sent(resend, db):
-    db.do("UPDATE tallymq_sent SET row_id = 2 WHERE row_id = 4")
+def test_a_row_whose_id_is_in_use_again_is_still_sent(resend, db, topic):
+    db.run(rows.defer("bank", [outgoing(topic, 4)]))
+    db.do("UPDATE tallymq_outbox SET row_id = 2")
     resend("--include-overtaken", "--yes")
-    assert db.bodies() == [b"1", b"2", b"3"]
+    assert db.bodies() == [b"4", b"1", b"2", b"3"]
 
 
 def test_the_plan_names_a_gap(resend, db):

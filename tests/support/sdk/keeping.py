@@ -3,7 +3,7 @@
 import contextlib
 
 from tallymq import Tally
-from tallymq._outbox import keeping
+from tallymq._outbox import keeping, packing
 from tallymq._relay import resend
 from tests.support.sdk.relay import Db
 from tests.support.waiting import WAIT_S, wait_for
@@ -32,6 +32,11 @@ def send(tally: Tally, db: Db, numbers, topic="transfers", **options) -> None:
 def age(db: Db, by_ms: int = HOUR_MS) -> None:
     """Make the kept rows older, for example than the margin for clocks."""
     db.do(f"UPDATE tallymq_sent SET sent_ms = sent_ms - {by_ms}, visible_ms = visible_ms - {by_ms}")
+
+
+def kept_count(db: Db) -> int:
+    """Return the number of kept messages."""
+    return sum(len(packing.unpack("", bytes(value))) for (value,) in db.ask("SELECT messages FROM tallymq_sent"))
 
 
 def state(db: Db) -> keeping.Keeping | None:
