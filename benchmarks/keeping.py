@@ -5,16 +5,20 @@ Rounds with and without the option take turns. Each drains a backlog into three 
 
 import argparse
 import contextlib
+import functools
 import statistics
 import time
 from collections.abc import Iterator
+from itertools import batched
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tallymq import Tally
-from tallymq._base.records import numbered, outgoing
+from tallymq._base.records import Outgoing, numbered, outgoing
 from tallymq._db.steps import Plain, Statement, begin, now_ms
+from tallymq._outbox import kept_rows
 from tallymq._outbox import rows as outbox
+from tallymq._outbox.reading import ROWS_MAX
 from tests.support.nodes import Cluster
 from tests.support.sdk.adapters import mariadb_bank, postgres_bank, sqlite_bank
 from tests.support.sdk.relay import Db
@@ -43,11 +47,16 @@ def database(name: str, folder: Path) -> Iterator[Db]:
         yield Db(bank)
 
 
-def backlog(dialect: str, group: str, count: int) -> Plain:
+@functools.cache
+def messages(count: int) -> list[Outgoing]:
     bodies = ({"to": number % KEYS, "number": number} for number in range(count))
-    messages = [numbered(outgoing(TOPIC, body, key=str(body["to"]))) for body in bodies]
+    return [numbered(outgoing(TOPIC, body, key=str(body["to"]))) for body in bodies]
+
+
+def backlog(dialect: str, group: str, count: int) -> Plain:
     yield from begin(dialect)
-    yield from outbox.defer(group, messages)
+    for chunk in batched(messages(count), ROWS_MAX, strict=False):
+        yield from outbox.defer_many(dialect, group, chunk)
     yield Statement("COMMIT")
 
 
@@ -100,11 +109,13 @@ def measure(cluster: Cluster, db: Db, options: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=200_000, help="the backlog of a round")
-    parser.add_argument("--kept", type=int, default=0, help="how many rows are kept before the rounds")
+    parser.add_argument("--kept", type=int, default=0, help="how many messages are kept before the rounds")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--databases", nargs="+", choices=DATABASES, default=DATABASES)
     options = parser.parse_args()
+    # With its usual 16 MiB, the first deletion would take most old rows, before the round's clock starts.
+    kept_rows.DELETED_BYTES_MAX = 1024 * 1024
     print("| database | shipper | rows/s | share |\n| --- | --- | --- | --- |")
     with TemporaryDirectory() as folder, Cluster.create(Path(folder, "cluster"), node_count=options.nodes) as cluster:
         cluster.start()
