@@ -107,14 +107,24 @@ def warm_up(cluster: Cluster) -> None:
     bench(cluster, "publish", 8192, 1, "--warm-up", "0")
 
 
+def follower_us(run: dict[str, Any]) -> float:
+    """Return a follower's part of a run's CPU time for a message. The leader takes twice as much."""
+    return round(run["server_cpu_us"] / (NODES + 1), 1)
+
+
 def fit(seconds: int) -> None:
     """Print the reference costs of sdk/cli/capacity/costs.py as measured on this machine."""
     with new_cluster() as cluster:
         warm_up(cluster)
         runs = {kind: [bench(cluster, kind, size, seconds) for size in costs.SIZES_BYTES] for kind in KINDS}
-    costs = {kind: tuple(round(run["server_cpu_us"] / (NODES + 1), 1) for run in runs[kind]) for kind in KINDS}
-    consumed = zip(costs.pop("end-to-end"), costs["publish"], strict=True)
-    print(f"MESSAGE_US = {json.dumps(costs).replace('[', '(').replace(']', ')')}")
+        many = ("--clients", CLIENTS, "--in-flight", CLIENTS)
+        lone = {kind: bench(cluster, kind, 1024, seconds, *many) for kind in costs.LONE_US}
+    shared_us = {kind: tuple(follower_us(run) for run in runs[kind]) for kind in KINDS}
+    consumed = zip(shared_us.pop("end-to-end"), shared_us["publish"], strict=True)
+    at_1_kib = costs.SIZES_BYTES.index(1024)
+    lone_us = {kind: round(follower_us(run) - shared_us[kind][at_1_kib], 1) for kind, run in lone.items()}
+    print(f"MESSAGE_US = {json.dumps(shared_us).replace('[', '(').replace(']', ')')}")
+    print(f"LONE_US = {json.dumps(lone_us)}")
     print(f"DELIVERY_US = {tuple(round(both - published, 1) for both, published in consumed)}")
     print(f"# others used up to {max(run['others_cores'] for each in runs.values() for run in each):.2f} cores")
 
