@@ -1,8 +1,12 @@
-"""Installs the releases of versions.toml, and runs a command on them: `python -m tests.newest COMMAND...`."""
+"""Installs the releases of versions.toml, and runs a command on them: `python -m tests.newest COMMAND...`.
+
+`--client` only installs the newest Python with the client, for CI.
+"""
 
 import os
 import shutil
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from tests.support import newest
@@ -18,8 +22,8 @@ TEST_TOOLS = (
 INSTRUMENTED = ("asyncpg", "mysqlclient", "psycopg", "psycopg2", "pymysql", "sqlalchemy", "sqlite3")
 
 
-def install_programs() -> None:
-    for package in PROGRAMS:
+def install_programs(packages: Sequence[str]) -> None:
+    for package in packages:
         folder = newest.prefix(package)
         names = [package, "libsqlite"] if package == "python" else [package]
         pins = {name: newest.PINS[name] for name in names}
@@ -54,9 +58,12 @@ def refresh_python_environment() -> None:
 def main() -> None:
     if len(sys.argv) < 2:
         sys.exit(__doc__)
+    is_client_only = sys.argv[1:] == ["--client"]
     with exclusive("newest"):
-        install_programs()
+        install_programs(["python"] if is_client_only else PROGRAMS)
         refresh_python_environment()
+    if is_client_only:
+        return
     os.environ["TEST_ON_NEWEST"] = "1"
     os.execvp(sys.argv[1], sys.argv[1:])
 

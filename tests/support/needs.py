@@ -98,6 +98,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_mariadb": lambda: missing_program("mariadbd"),
     "needs_mysql": missing_mysql,
     "needs_newest": lambda: None if newest.IS_ON else "needs `make soak PARTS=newest`",
+    "needs_newest_python": lambda: None if newest.PYTHON.exists() else "needs `python -m tests.newest --client`",
     "needs_eatmydata": lambda: missing_program("eatmydata"),
     "needs_buf": lambda: missing_program("buf") or missing_program("protoc"),
     "needs_go": missing_go,

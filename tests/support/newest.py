@@ -14,7 +14,7 @@ IS_ON = bool(os.environ.get("TEST_ON_NEWEST"))
 PYTHON = ROOT / "build/python3-newest/bin/python"
 """Has the client and its drivers, but cannot run a node. The name makes the Makefile keep its link to the source."""
 CLIENT_PYTHON = str(PYTHON) if IS_ON else sys.executable
-SERVER_PYTHON = str(ROOT / ".venv/bin/python") if IS_ON else sys.executable
+SERVER_PYTHON = str(ROOT / ".venv/bin/python") if sys.prefix == str(PYTHON.parents[1]) else sys.executable
 
 
 def prefix(package: str) -> Path:

@@ -2,8 +2,6 @@
 
 import functools
 import json
-import random
-from collections import defaultdict
 
 import pytest
 from packaging.version import Version
@@ -15,7 +13,6 @@ from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
 from tests.sdk.catalogue.refusals import REFUSALS, refusal_of
 from tests.support.paths import OLDEST_DRIVERS
 from tests.support.releases import LATEST_RELEASE
-from tests.support.seeds import SAMPLE_SEED
 
 pytestmark = pytest.mark.long
 
@@ -93,21 +90,9 @@ def released(runner, bare):
     return Comparison(bare, runner("released", code=code_of(LATEST_RELEASE)))
 
 
-def cases(*, one_driver_in_ci=False):
-    """Return every program on every driver. With `one_driver_in_ci`, a program's other drivers are left to the soak."""
-    drivers_of = defaultdict(list)
-    for driver in STACKS.values():
-        for program in driver.programs.values():
-            drivers_of[program.function, program.name].append(driver)
-    found = []
-    for driver in STACKS.values():
-        for name, program in driver.programs.items():
-            marks = needs_of(driver)
-            chosen = random.Random(f"{SAMPLE_SEED} current {name}").choice(drivers_of[program.function, name])
-            if one_driver_in_ci and driver is not chosen:
-                marks.append(pytest.mark.soak)
-            found.append(pytest.param(driver.name, name, marks=marks))
-    return found
+def cases():
+    """Return every program on every driver."""
+    return [pytest.param(each.name, name, marks=needs_of(each)) for each in STACKS.values() for name in each.programs]
 
 
 def modes_of(driver, program):
@@ -124,7 +109,8 @@ def check(driver, program, faults_by_mode):
         pytest.fail("\n".join(lines), pytrace=False)
 
 
-@pytest.mark.parametrize(("driver", "program"), cases(one_driver_in_ci=True))
+@pytest.mark.parametrize(("driver", "program"), cases())
+@pytest.mark.sample(120)
 def test_current(current, driver, program):
     check(driver, program, {mode: current.faults(driver, program, mode) for mode in modes_of(driver, program)})
 

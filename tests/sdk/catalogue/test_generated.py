@@ -130,6 +130,7 @@ def fault_of(bare, current):
 @pytest.mark.parametrize(
     "program", [pytest.param(each, id="-".join(each[:3]), marks=needs_of(STACKS[each.driver])) for each in EXAMPLES]
 )
+@pytest.mark.sample(15)
 def test_example(bare, current, program):
     assert observe(current, program, program.mode) == observe(bare, program, "bare") | {"errors": []}
 

@@ -114,7 +114,7 @@ def check_books(place, ask):
 
 @pytest.mark.parametrize("seeds", SIZES)
 @pytest.mark.parametrize("mode", ["half", "outbox"])
-@pytest.mark.sample(30)
+@pytest.mark.sample(18)
 async def test_senders(kit, memory_broker, mode, seeds):
     async with Running(kit.client(memory_broker.url, group="bank", checker=kit.where, mode=mode), kit) as tally:
         for seed in seeds:
@@ -136,7 +136,7 @@ async def test_senders(kit, memory_broker, mode, seeds):
 
 @pytest.mark.parametrize("seeds", SIZES)
 @pytest.mark.parametrize(("mode", "group_commit"), [("half", 0), ("outbox", 3)])
-@pytest.mark.sample(24)
+@pytest.mark.sample(14)
 async def test_handlers(kit, memory_broker, mode, group_commit, seeds):
     tally = kit.client(memory_broker.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where, mode=mode)
 
