@@ -35,8 +35,21 @@ def rows_of(messages: Sequence[Message]) -> list[tuple[str, Stored]]:
     too. The message id is recorded as well. Stored data: the inbox rows of older consumers have only that.
     """
     rows: list[tuple[str, Stored]] = [(each.inbox_id, each) for each in messages]
-    rows += [(each.outbox_id, _Content.of(each) if each.is_derived else each) for each in messages if each.outbox_id]
+    rows += [(each.outbox_id, _outbox_place(each)) for each in messages if each.outbox_id]
     return rows
+
+
+def original_rows_of(messages: Sequence[Message]) -> list[tuple[str, Stored]]:
+    """Return the rows that reapplied messages had without their replay epoch. A restore may have lost those.
+
+    They decide nothing about these messages. But a later copy has no epoch, and would be applied without them.
+    """
+    reapplied = [each for each in messages if each.replay_epoch and each.original_outbox_id]
+    return list({each.original_outbox_id: _outbox_place(each) for each in reapplied}.items())
+
+
+def _outbox_place(message: Message) -> Stored:
+    return _Content.of(message) if message.is_derived else message
 
 
 def warn_if_different(group: str, duplicate: Message) -> Plain:

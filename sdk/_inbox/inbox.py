@@ -25,7 +25,7 @@ from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
 from tallymq._inbox import bound as bounds
 from tallymq._inbox.causes import Cause, Held
-from tallymq._inbox.copies import rows_of, warn_if_different
+from tallymq._inbox.copies import original_rows_of, rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
 from tallymq._inbox.keepalive import KeepaliveRefused
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
@@ -215,6 +215,9 @@ class Inbox:
             check = self._check_pruning(adapter.dialect, messages, may_restart=may_restart)
             if (yield from execute(adapter, connection, check)):
                 return False
+            if originals := original_rows_of(messages):
+                insert = InboxRows(self._group, time_ms=self._rows.time_ms).insert(adapter.dialect, originals)
+                yield from execute(adapter, connection, bounds.without_set_config(insert))
             yield from execute(adapter, connection, self._session.read())
             if adapter.dialect == "mysql":
                 self._last_database = self._session.namespace
@@ -387,7 +390,8 @@ class Inbox:
 
         def body(adapter: Adapter, connection: object) -> Flow[bool]:
             if has_committed := (yield from execute(adapter, connection, rows.has_row(messages[0].inbox_id))):
-                yield from execute(adapter, connection, rows.delete([name for name, _ in rows_of(messages[begun:])]))
+                not_begun = rows_of(messages[begun:]) + original_rows_of(messages[begun:])
+                yield from execute(adapter, connection, rows.delete([name for name, _ in not_begun]))
             return has_committed
 
         with suppress(Exception):

@@ -58,10 +58,10 @@ class InboxRows:
     same message after this insert was rolled back.
     """
 
-    def __init__(self, group: str, session: Session | None = None) -> None:
+    def __init__(self, group: str, session: Session | None = None, time_ms: int = 0) -> None:
         self._group = group
         self._session = session
-        self.time_ms = now_ms()
+        self.time_ms = time_ms or now_ms()
 
     def insert(self, dialect: str, named: Sequence[tuple[str, Stored]]) -> Generator[Statement, Rows, int]:
         """Insert a row under each of these distinct ids. Return how many were new."""

@@ -307,6 +307,9 @@ class _Delivery:
             )
             drive(adapter, db, self._rows.delete([self._key]))
             return Ignore()
+        if self._origin and self._place.replay_epoch:
+            # A restore may have lost the row without the epoch, by which a later copy is recognized.
+            self._insert(db, self._cause_id)
         self._check_horizon(db)
         self.has_called = True
         outcome, guard = call()

@@ -329,6 +329,25 @@ def a_repair_or_a_replay_does_not_pay_the_next_service_twice(rig: Rig) -> None:
 
 
 @scenario("repairs")
+def a_copy_that_follows_a_replay_of_lost_messages_is_skipped(rig: Rig) -> None:
+    broker = rig.broker
+    derived_from = f"{cause_text('shop', 'a' * 32, 0)}:1"
+    message = broker_pb2.Message(topic=broker.incoming, key="k", body=b'{"label": "paid"}', derived_from=derived_from)
+    request = broker_pb2.SendRequest(messages=[message])
+    broker.stub.Send(request, timeout=DEADLINE_S)
+    rig.start()
+    rig.drain()
+    for table in ("effect", "tallymq_inbox"):
+        rig.database.run(f"DELETE FROM {table}")
+    for _ in range(2):
+        broker.admin.reset_group(broker.group, broker.incoming, to="earliest", reapply=True)
+        rig.drain()
+    broker.stub.Send(request, timeout=DEADLINE_S)
+    rig.drain()
+    rig.expect_handled("paid", "paid")
+
+
+@scenario("repairs")
 def a_skipped_copy_that_differs_is_logged(rig: Rig) -> None:
     broker = rig.broker
     derived_from = f"{cause_text('shop', 'a' * 32, 0)}:1"

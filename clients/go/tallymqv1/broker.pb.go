@@ -1875,11 +1875,14 @@ type ReceivedMessage struct {
 	Cause string `protobuf:"bytes,22,opt,name=cause,proto3" json:"cause,omitempty"`
 	// Set if a handler published it uncompressed: a hash of its key and body, as a negative 64-bit decimal. An inbox
 	// stores it in the row of `outbox_id`, and warns if a later copy has another.
-	DerivedHash   string `protobuf:"bytes,23,opt,name=derived_hash,json=derivedHash,proto3" json:"derived_hash,omitempty"`
-	LastAttempt   bool   `protobuf:"varint,24,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"` // A Nack makes it a dead letter.
-	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`                              // The cluster that a mirror copied it from; empty if it was published here.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DerivedHash string `protobuf:"bytes,23,opt,name=derived_hash,json=derivedHash,proto3" json:"derived_hash,omitempty"`
+	LastAttempt bool   `protobuf:"varint,24,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"` // A Nack makes it a dead letter.
+	// Set in a replay epoch: `outbox_id` without the epoch. An inbox that applies the message stores this row too, if it
+	// lacks it, because a later copy comes without the epoch.
+	OriginalOutboxId string `protobuf:"bytes,25,opt,name=original_outbox_id,json=originalOutboxId,proto3" json:"original_outbox_id,omitempty"`
+	Origin           string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"` // The cluster that a mirror copied it from; empty if it was published here.
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ReceivedMessage) Reset() {
@@ -2078,6 +2081,13 @@ func (x *ReceivedMessage) GetLastAttempt() bool {
 		return x.LastAttempt
 	}
 	return false
+}
+
+func (x *ReceivedMessage) GetOriginalOutboxId() string {
+	if x != nil {
+		return x.OriginalOutboxId
+	}
+	return ""
 }
 
 func (x *ReceivedMessage) GetOrigin() string {
@@ -2678,7 +2688,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\x12\x1e\n" +
 	"\vmax_per_key\x18\x0e \x01(\rR\tmaxPerKeyJ\x04\b\f\x10\r\"G\n" +
 	"\fReceiveReply\x127\n" +
-	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xb4\x06\n" +
+	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xe2\x06\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -2704,7 +2714,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\asuspect\x18\x15 \x01(\bR\asuspect\x12\x14\n" +
 	"\x05cause\x18\x16 \x01(\tR\x05cause\x12!\n" +
 	"\fderived_hash\x18\x17 \x01(\tR\vderivedHash\x12!\n" +
-	"\flast_attempt\x18\x18 \x01(\bR\vlastAttempt\x12\x17\n" +
+	"\flast_attempt\x18\x18 \x01(\bR\vlastAttempt\x12,\n" +
+	"\x12original_outbox_id\x18\x19 \x01(\tR\x10originalOutboxId\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -118,6 +118,8 @@ class Received(StoredMessage, frozen=True):
     """If a handler published it uncompressed: the hash of its key and body that an inbox compares, in decimal."""
     last_attempt: bool = False
     """Whether a nack makes it a dead letter."""
+    original_outbox_id: str = ""
+    """In a replay epoch, `outbox_id` without the epoch, as a later copy has it. Otherwise empty."""
 
 
 class Read(Struct, frozen=True):

@@ -198,6 +198,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             key_hash=xxhash.xxh64_hexdigest(record.key, 0) if is_ordered else "",
             fencing_token=delivered.lease if is_ordered else 0,
             outbox_id=second_id,
+            original_outbox_id=sent_id if epoch else "",
             replay_epoch=epoch,
             origin=delivered.origin,
             inbox_id=own_id,

@@ -125,6 +125,7 @@ class ReceivedMessage(CheckedMessage):
     cause: str
     derived_hash: str
     last_attempt: bool
+    original_outbox_id: str
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:

@@ -88,6 +88,26 @@ def test_the_task_that_a_reapplied_task_sends_again_does_not_run(shop, shop_clie
     assert balance(path) == 998
 
 
+def test_a_copy_that_follows_the_replay_of_a_lost_task_does_not_run(shop, shop_client, repair, path):
+    debit = shop.debit()
+
+    @shop.app.task(base=InboxTask, name="order", shared=False)
+    def order():
+        debit.delay()
+
+    order.delay()
+    shop.finish(2)
+    wait_for("the acknowledgements", lambda: not shop_client.admin.describe_group("celery").lag)
+    lose(shop.sessions, rows(path))
+    (queue,) = [each.queue for each in shop_client.admin.describe_topic("celery.celery").queues if each.next_offset]
+    shop_client.admin.reset_group("celery", "celery.celery", queue=queue, offset=1, reapply=True)
+    shop.finish(1)
+    reapplied = balance(path)
+    assert repair().repaired == 1
+    shop.finish(2)
+    assert balance(path) == reapplied
+
+
 @pytest.mark.parametrize("how", ["delay", "retry"])
 def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repair, memory_broker, path, how):
     retries = []

@@ -115,6 +115,11 @@ final class Inbox {
         } else if (sql.isPostgres()) {
             requireUnpruned(message, new Horizons(sql, group, topic).read());
         }
+        ReceivedMessage raw = message.raw();
+        if (!raw.getOriginalOutboxId().isEmpty()) {
+            // A restore may have lost the row without the replay epoch, by which a later copy is recognized.
+            rows.insertIfMissing(raw.getOriginalOutboxId(), message.outboxPlace(), message.timeMs());
+        }
         return Optional.of(lateCheck(sql, message, recordedIn));
     }
 

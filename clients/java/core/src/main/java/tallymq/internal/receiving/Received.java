@@ -76,10 +76,13 @@ record Received(ReceivedMessage raw, @Nullable SagaCommand saga) implements Deli
         var rows = new TreeMap<String, Place>();
         rows.put(raw.getInboxId(), new Place(raw.getQueue(), raw.getOffset()));
         if (!raw.getOutboxId().isEmpty()) {
-            long offset = derivedHash() == 0 ? raw.getOffset() : derivedHash();
-            rows.put(raw.getOutboxId(), new Place(raw.getQueue(), offset));
+            rows.put(raw.getOutboxId(), outboxPlace());
         }
         return rows;
+    }
+
+    Place outboxPlace() {
+        return new Place(raw.getQueue(), derivedHash() == 0 ? raw.getOffset() : derivedHash());
     }
 
     /** Returns the hash of its key and body if a handler published it, and otherwise 0. */
