@@ -621,7 +621,7 @@ class UpdateGroupReply(_message.Message):
     def __init__(self, group: _Optional[_Union[Group, _Mapping]] = ..., missing_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ResetGroupRequest(_message.Message):
-    __slots__ = ("group", "topic", "to", "time_ms", "offset", "queue", "reapply", "dry_run", "operator", "request_id", "until_time_ms", "until_offset", "planned_offsets", "include_overtaken")
+    __slots__ = ("group", "topic", "to", "time_ms", "offset", "queue", "reapply", "dry_run", "operator", "request_id", "until_time_ms", "until_offset", "planned_offsets", "include_overtaken", "include_second_copies")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
@@ -636,6 +636,7 @@ class ResetGroupRequest(_message.Message):
     UNTIL_OFFSET_FIELD_NUMBER: _ClassVar[int]
     PLANNED_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     INCLUDE_OVERTAKEN_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_SECOND_COPIES_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     to: ResetTo
@@ -650,7 +651,8 @@ class ResetGroupRequest(_message.Message):
     until_offset: int
     planned_offsets: _containers.RepeatedScalarFieldContainer[int]
     include_overtaken: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., to: _Optional[_Union[ResetTo, str]] = ..., time_ms: _Optional[int] = ..., offset: _Optional[int] = ..., queue: _Optional[int] = ..., reapply: bool = ..., dry_run: bool = ..., operator: _Optional[str] = ..., request_id: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., until_offset: _Optional[int] = ..., planned_offsets: _Optional[_Iterable[int]] = ..., include_overtaken: bool = ...) -> None: ...
+    include_second_copies: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., to: _Optional[_Union[ResetTo, str]] = ..., time_ms: _Optional[int] = ..., offset: _Optional[int] = ..., queue: _Optional[int] = ..., reapply: bool = ..., dry_run: bool = ..., operator: _Optional[str] = ..., request_id: _Optional[str] = ..., until_time_ms: _Optional[int] = ..., until_offset: _Optional[int] = ..., planned_offsets: _Optional[_Iterable[int]] = ..., include_overtaken: bool = ..., include_second_copies: bool = ...) -> None: ...
 
 class ResetGroupReply(_message.Message):
     __slots__ = ("reset", "queues")

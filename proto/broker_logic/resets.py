@@ -48,6 +48,7 @@ class ResetRequest:
     until_offset: int = 0
     planned_offsets: tuple[int, ...] = ()
     include_overtaken: bool = False
+    include_second_copies: bool = False
 
     @property
     def target(self) -> tuple[int, int]:
@@ -96,8 +97,10 @@ def check_reset(request: ResetRequest, now_ms: int) -> None:
         raise Refused(Error.OUT_OF_RANGE, "planned_offsets is only for a reset to the end, without reapply")
     if request.bound:
         _check_bound(request, now_ms)
-    elif request.include_overtaken:
-        raise Refused(Error.OUT_OF_RANGE, "include_overtaken is only for a range, so it needs until")
+    elif request.include_overtaken and request.reapply:
+        raise Refused(Error.OUT_OF_RANGE, "with reapply, include_overtaken is only for a range, so it needs until")
+    if request.include_second_copies and not request.reapply:
+        raise Refused(Error.OUT_OF_RANGE, "include_second_copies needs reapply")
 
 
 def _check_bound(request: ResetRequest, now_ms: int) -> None:
@@ -120,7 +123,7 @@ def check_past(time_ms: int, now_ms: int, hint: str) -> None:
     """
     if time_ms > now_ms + CLOCK_SKEW_MS_MAX:
         raise Refused(
-            Error.OUT_OF_RANGE, f"it is now {_time_text(now_ms)}", message="The time is in the future.", hint=hint
+            Error.OUT_OF_RANGE, f"it is now {time_text(now_ms)}", message="The time is in the future.", hint=hint
         )
 
 
@@ -240,7 +243,7 @@ def queue_command(pending: PendingReset, target: QueueTarget) -> ResetQueue | Co
 
 def _target_text(request: ResetRequest) -> str:
     if request.to == pb.RESET_TO_TIME:
-        text = _time_text(request.time_ms)
+        text = time_text(request.time_ms)
     elif request.to == pb.RESET_TO_OFFSET:
         text = f"offset {request.offset}"
     else:
@@ -250,11 +253,12 @@ def _target_text(request: ResetRequest) -> str:
 
 def _bound_text(request: ResetRequest) -> str:
     if request.until_time_ms:
-        return _time_text(request.until_time_ms)
+        return time_text(request.until_time_ms)
     return f"offset {request.until_offset}" if request.until_offset else ""
 
 
-def _time_text(time_ms: int) -> str:
+def time_text(time_ms: int) -> str:
+    """Return a time in UTC, as a reset takes it."""
     return datetime.fromtimestamp(time_ms / 1_000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
@@ -268,7 +272,7 @@ def reset_message(reset: Reset, finished: bool) -> pb.GroupReset:
 
 def _plan_message(plan: QueuePlan, *, reapply: bool) -> pb.QueueReset:
     fields = asdict(plan)
-    for internal in ("others_redrives", "until_offset", "read_offset", "split_offset"):
+    for internal in ("others_redrives", "until_offset", "read_offset", "split_offset", "has_unhandled"):
         del fields[internal]
     reapplied = plan.reapplied if reapply else 0
     return pb.QueueReset(**fields, replayed=plan.replayed, skipped=plan.skipped, reapplied=reapplied)

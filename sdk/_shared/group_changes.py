@@ -1,6 +1,6 @@
 """What the command line and the console say about a change of a consumer group."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from tallymq._base.formats import counted
 from tallymq._shared.impacts import Impact
@@ -38,17 +38,6 @@ def trimmed_warning(group: str, topic: str, to: str) -> str:
         f"Topic {topic} no longer reaches back to {to}: retention or a purge has removed messages. Group {group} gets "
         "only those that are left."
     )
-
-
-def second_copies_warnings(starts: Iterable[tuple[int, int]]) -> list[str]:
-    """Return what a reapply must warn of. `starts` has each queue's first offset, and the offset to reapply from."""
-    if all(target <= first for first, target in starts):
-        return []
-    warning = (
-        "A repair of the sending service, or a resend, leaves second copies in the topic. One whose first copy "
-        "precedes the position is applied again too, after later messages of its key."
-    )
-    return [warning]
 
 
 def reset_impact(basis: object, replayed: int, skipped: int, dead_letters: int) -> Impact:

@@ -15,7 +15,6 @@ from tallymq._shared.group_changes import (
     WITHOUT_REAPPLY,
     reset_effects,
     reset_impact,
-    second_copies_warnings,
 )
 from tallymq._shared.impacts import Impact
 from tallymq.admin import GroupReset, GroupStatus
@@ -73,7 +72,8 @@ def reset_item(reset: GroupReset) -> Item:
     "--reapply", is_flag=True, help="Make inboxes apply the replayed messages again, instead of skipping them."
 )
 @click.option("--until", metavar="TIME|OFFSET", help="With --reapply: only the messages before this position.")
-@click.option("--include-overtaken", is_flag=True, help="With --until: even after later messages of their keys.")
+@click.option("--include-overtaken", is_flag=True, help="Let inboxes apply messages after later ones of their keys.")
+@click.option("--include-second-copies", is_flag=True, help="With --reapply: apply copies of earlier messages too.")
 @click.option("--dry-run", is_flag=True, help="Print the plan and change nothing.")
 @yes_option
 @pass_run
@@ -86,6 +86,7 @@ def reset(
     reapply: bool,
     until: str | None,
     include_overtaken: bool,
+    include_second_copies: bool,
     dry_run: bool,
     yes: bool,
 ) -> None:
@@ -98,10 +99,9 @@ def reset(
     of up to nine digits is an offset; write a larger one as `offset:N`.
     """
     given: dict[str, Any] = {"queue": queue, "reapply": reapply, "operator": _user(), **_target(to, queue, "--to")}
+    given |= {"include_overtaken": include_overtaken, "include_second_copies": include_second_copies}
     if until is not None:
-        given |= {"include_overtaken": include_overtaken, **_bound(until, queue)}
-    elif include_overtaken:
-        raise click.UsageError("--include-overtaken needs --until.")
+        given |= _bound(until, queue)
     for each in (name, topic):
         required(each, writes=yes and not dry_run)
     if yes and not dry_run:
@@ -165,9 +165,6 @@ def _show(run: Run, printer: Printer, name: str, plan: GroupReset) -> None:
 
 
 def _say_effects(run: Run, name: str, plan: GroupReset) -> None:
-    starts = [(each.first_offset, each.target_offset) for each in plan.queues if plan.reapply]
-    for warning in second_copies_warnings(starts):
-        run.printer.say(warning)
     if plan.until:
         for effect in RANGE_EFFECTS:
             run.printer.say(effect)

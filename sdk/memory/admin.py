@@ -6,6 +6,7 @@ broker's lock, raises Refused, and does at once what a cluster's controllers wou
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 
 from google.protobuf.message import Message as Protobuf
 from google.protobuf.message_factory import GetMessageClass
@@ -26,6 +27,7 @@ from tallymq.proto.broker_logic import (
     purges,
     reapplying,
     reconciliation,
+    reset_checks,
     resets,
     retry_now,
     search,
@@ -298,9 +300,18 @@ class Admin:
             list(check.steps())
             if check.objection:
                 raise reapplying.overtaken(check.objection)
+        self._run_check(topic, reset_checks.check_inboxes(request, topic, plans))
         if request.dry_run:
             return resets.reset_reply(resets.ResetResult(command.reset, plans))
         return resets.reset_reply(resets.ResetResult(self._carry_out(command), plans))
+
+    def _run_check(self, topic: TopicInfo, check: reset_checks.Check) -> None:
+        with suppress(StopIteration):
+            wanted = next(check)
+            while True:
+                reader = reset_checks.PageReader(self._state.shard, topic.topic_id, wanted)
+                list(reader.steps())
+                wanted = check.send(reader.page())
 
     def _reset_plans(self, request: resets.ResetRequest, topic: TopicInfo, target: tuple[int, int]) -> list[QueuePlan]:
         return [

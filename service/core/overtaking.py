@@ -9,10 +9,11 @@ CHECK_S = 3.0
 """How long one call looks for the messages that have overtaken its own. The rest are then unknown."""
 
 
-def check_deadline_s() -> float:
+def check_deadline_s(limit_s: float | None = None) -> float:
     """Return the loop time at which the current call must stop checking. It leaves the call half of its time."""
     left_s = time_left_s()
-    return asyncio.get_running_loop().time() + (CHECK_S if left_s is None else min(CHECK_S, left_s / 2))
+    limit_s = limit_s or CHECK_S
+    return asyncio.get_running_loop().time() + (limit_s if left_s is None else min(limit_s, left_s / 2))
 
 
 async def run_check(steps: Iterator[None], pause: Callable[[], Awaitable[None]], until_s: float) -> None:

@@ -1,7 +1,5 @@
 """`tallymq group leave`, `start` and `reset --until`, and the overrides that `group update` shows and removes."""
 
-import pytest
-
 from tallymq.proto import admin_pb2 as admin
 from tests.support.cli.outcome import Terminal
 
@@ -111,14 +109,6 @@ def test_a_bounded_reset_that_has_left_messages_out_is_partly_done(tallymq, serv
     done = tallymq(*BOUNDED)
     assert done.code == 7
     assert "2 messages of the range were left out" in done.err
-
-
-@pytest.mark.parametrize("target_offset", [0, 5])
-def test_a_reapply_from_the_middle_of_a_queue_warns_of_second_copies(tallymq, server, target_offset):
-    reply = admin.ResetGroupReply(reset={"topic": "clicks", "reapply": True}, queues=[{"target_offset": target_offset}])
-    server.will("ResetGroup", reply)
-    said = tallymq("group", "reset", "shop", "clicks", "--to", "1h ago", "--reapply", "--yes").err
-    assert ("second copies" in said) == bool(target_offset)
 
 
 def test_yes_skips_no_warning_of_a_reset(tallymq, server):

@@ -146,6 +146,8 @@ class QueuePlan(Struct, frozen=True):
     """How many messages the last reapplied range has left out."""
     split_offset: int = 0
     """On a key-ordered topic that has grown, the messages below this offset may have keys that are in added queues."""
+    has_unhandled: bool = False
+    """Whether the group may have finished a message from the target on without handling it, as a dead letter."""
 
     @property
     def epoch_end_offset(self) -> int:

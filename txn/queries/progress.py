@@ -6,14 +6,14 @@ from typing import NamedTuple
 from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter
-from tallymq.txn.consumption.in_flight import entries_at, is_for, unfinished_bits, watermark_of
+from tallymq.txn.consumption.in_flight import entries_at, is_for, spanning, unfinished_bits, watermark_of
 from tallymq.txn.consumption.redrive import dead_bits
 from tallymq.txn.consumption.replay_epoch import delivery_epoch
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.state import CursorState, GroupState, QueueEntry, QueueState
+from tallymq.txn.model.state import CursorState, DeadState, GroupState, QueueEntry, QueueState
 from tallymq.txn.model.types import View
 
 
@@ -49,6 +49,15 @@ class Progress:
             dead_bits(self._draft, self._cursor_id, self.cursor, start, end),
             _bits_of(self.cursor.unhandled, start, end),
         )
+
+    def has_unhandled_from(self, offset: int) -> bool:
+        """Return whether a message from this offset on may be a dead letter, or have been passed over."""
+        if offset >= self.queue.next_offset:
+            return False
+        if any(end > offset for _, end in self.cursor.unhandled):
+            return True
+        letters = spanning(self._draft, keys.dead_key(self._cursor_id, offset), self.queue.next_offset, DeadState)
+        return next(letters, None) is not None
 
     def entries(self, start: int, end: int) -> Iterator[QueueEntry]:
         """Yield the queue entries that hold those offsets, except what was redriven for other groups."""

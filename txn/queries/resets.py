@@ -12,6 +12,7 @@ from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import CursorState, PendingReset, QueueState, ResetLog
 from tallymq.txn.model.types import QueueTarget, Reset, View
 from tallymq.txn.queries import redrives
+from tallymq.txn.queries.progress import progress
 
 
 def offset_at(view: View, topic: str, number: int, time_ms: int) -> int:
@@ -51,7 +52,13 @@ def plan(view: View, group: str, topic: str, topic_id: int, number: int, offset:
         read_offset=read_offset,
         overtaken=overtaken,
         split_offset=0 if queue.split is None else max(queue.split.offsets, default=0),
+        has_unhandled=_has_unhandled(view, group, topic, topic_id, number, target),
     )
+
+
+def _has_unhandled(view: View, group: str, topic: str, topic_id: int, number: int, offset: int) -> bool:
+    found = progress(view, group, topic, topic_id, number)
+    return not isinstance(found, Rejection) and found.has_unhandled_from(offset)
 
 
 def next_page_offset(view: View, pending: PendingReset, target: QueueTarget) -> int | None:
@@ -60,10 +67,8 @@ def next_page_offset(view: View, pending: PendingReset, target: QueueTarget) -> 
     _, cursor = _cursor(reading(view), pending.group, pending.topic_id, target.queue)
     if cursor is None or cursor.is_provisional or not cursor.next_offset or cursor.reset_ms >= reset_ms:
         return None
-    progress = progress_of(cursor, reset_ms, target.offset)
-    return (
-        progress.next_offset if progress.reset_ms == reset_ms and progress.next_offset < target.until_offset else None
-    )
+    done = progress_of(cursor, reset_ms, target.offset)
+    return done.next_offset if done.reset_ms == reset_ms and done.next_offset < target.until_offset else None
 
 
 def last_reset_ms(view: View, group: str, topic_id: int, number: int) -> int:

@@ -3405,11 +3405,15 @@ type ResetGroupRequest struct {
 	// For a reset to the end: each `target_offset` of a dry run, so that no message is skipped that has arrived since.
 	// [0 to 1,024 elements; offset, 0 to 2^64 - 1]
 	PlannedOffsets []uint64 `protobuf:"varint,13,rep,packed,name=planned_offsets,json=plannedOffsets,proto3" json:"planned_offsets,omitempty"`
-	// With a bound, on a key-ordered topic: append the range even if later messages of its keys have overtaken it.
-	// Otherwise the reset and its dry run then fail with OUT_OF_RANGE.
+	// On a key-ordered topic: go on even if later messages of their keys have overtaken the messages of a bounded range
+	// or, without `reapply`, dead letters and skipped messages. Otherwise the reset and its dry run then fail with
+	// OUT_OF_RANGE.
 	IncludeOvertaken bool `protobuf:"varint,14,opt,name=include_overtaken,json=includeOvertaken,proto3" json:"include_overtaken,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// With `reapply`: do not look for second copies of messages from before the position. Otherwise they fail the reset
+	// and its dry run with OUT_OF_RANGE.
+	IncludeSecondCopies bool `protobuf:"varint,15,opt,name=include_second_copies,json=includeSecondCopies,proto3" json:"include_second_copies,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *ResetGroupRequest) Reset() {
@@ -3536,6 +3540,13 @@ func (x *ResetGroupRequest) GetPlannedOffsets() []uint64 {
 func (x *ResetGroupRequest) GetIncludeOvertaken() bool {
 	if x != nil {
 		return x.IncludeOvertaken
+	}
+	return false
+}
+
+func (x *ResetGroupRequest) GetIncludeSecondCopies() bool {
+	if x != nil {
+		return x.IncludeSecondCopies
 	}
 	return false
 }
@@ -21097,7 +21108,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\aoptions\x18\x05 \x01(\v2\x18.tallymq.v1.GroupOptionsR\aoptions\"b\n" +
 	"\x10UpdateGroupReply\x12'\n" +
 	"\x05group\x18\x01 \x01(\v2\x11.tallymq.v1.GroupR\x05group\x12%\n" +
-	"\x0emissing_shards\x18\x02 \x03(\rR\rmissingShards\"\xc5\x03\n" +
+	"\x0emissing_shards\x18\x02 \x03(\rR\rmissingShards\"\xf9\x03\n" +
 	"\x11ResetGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12#\n" +
@@ -21114,7 +21125,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\runtil_time_ms\x18\v \x01(\x03R\vuntilTimeMs\x12!\n" +
 	"\funtil_offset\x18\f \x01(\x04R\vuntilOffset\x12'\n" +
 	"\x0fplanned_offsets\x18\r \x03(\x04R\x0eplannedOffsets\x12+\n" +
-	"\x11include_overtaken\x18\x0e \x01(\bR\x10includeOvertakenB\b\n" +
+	"\x11include_overtaken\x18\x0e \x01(\bR\x10includeOvertaken\x122\n" +
+	"\x15include_second_copies\x18\x0f \x01(\bR\x13includeSecondCopiesB\b\n" +
 	"\x06_queue\"o\n" +
 	"\x0fResetGroupReply\x12,\n" +
 	"\x05reset\x18\x01 \x01(\v2\x16.tallymq.v1.GroupResetR\x05reset\x12.\n" +

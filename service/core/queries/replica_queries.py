@@ -13,6 +13,8 @@ from typing import Any, NamedTuple
 from tallymq.proto.broker_logic import reapplying
 from tallymq.proto.broker_logic.departures import Stake, stake_on
 from tallymq.proto.broker_logic.lag import unfinished_on
+from tallymq.proto.broker_logic.reconciliation import Scan
+from tallymq.proto.broker_logic.reset_checks import Page, PageReader
 from tallymq.proto.broker_logic.topics import size_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
@@ -308,6 +310,15 @@ async def check_ranges(shard: Shard, topic: TopicInfo, planned: PendingReset) ->
     return check.objection
 
 
+async def reset_check_page(shard: Shard, topic_id: int, scan: Scan) -> Page:
+    """Answer one scan of `check_inboxes`."""
+    reader = PageReader(shard, topic_id, scan)
+    slices = TimeSlices(SLICE_S)
+    for _ in reader.steps():
+        await slices.pause()
+    return reader.page()
+
+
 def has_reapplied(shard: Shard, pending: PendingReset) -> bool:
     """Return whether a shard has appended the ranges of a reset, which must have only that shard's targets."""
     return all(resets.next_page_offset(shard.view, pending, each) is None for each in pending.targets)
@@ -408,6 +419,7 @@ QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("reset_plans", reset_plans),
     ("has_reset", has_reset),
     ("check_ranges", check_ranges),
+    ("reset_check_page", reset_check_page),
     ("has_reapplied", has_reapplied),
     ("group_stakes", group_stakes),
     ("has_departed", has_departed),

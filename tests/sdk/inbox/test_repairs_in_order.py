@@ -1,10 +1,16 @@
 """No repair and no reapplied range puts an old message after a newer one of its key, unless the operator says so."""
 
-import pytest
+import re
 
+import pytest
+import xxhash
+
+from tallymq._base.records import outgoing
 from tallymq.admin._reconcile import ledger
 from tallymq.exceptions import OutOfRange
-from tallymq.proto.broker_logic import reapplying
+from tallymq.proto.broker_logic import reapplying, reconciliation, reset_checks
+from tallymq.proto.headers import RELAYED_HEADER, content_hash
+from tallymq.proto.messaging_pb2 import Record
 from tests.support.sdk.banks import ask
 from tests.support.sdk.inbox import on_both
 
@@ -15,6 +21,7 @@ pytestmark = pytest.mark.sample(1, rest="long")
 def small_pages(monkeypatch):
     monkeypatch.setattr(ledger, "PAGE", 2)
     monkeypatch.setattr(reapplying, "LIMIT_MAX", 2)
+    monkeypatch.setattr(reconciliation, "OFFSETS_MAX", 2)
 
 
 def send(receiver, *numbers):
@@ -182,3 +189,108 @@ def test_a_group_that_was_created_again_reapplies_what_its_inbox_knows(receiver)
     receiver.admin.create_group(receiver.name)
     receiver.reset(reapply=True)
     assert applied(receiver) == [0, 1]
+
+
+@on_both
+def test_a_plain_reset_over_an_overtaken_dead_letter_is_refused(receiver):
+    send(receiver.create(order="key"), 1, 2, 11)
+    receiver.rejected = {1}
+    applied(receiver)
+    receiver.rejected = set()
+
+    with pytest.raises(OutOfRange, match="after later messages of their keys"):
+        receiver.reset()
+
+    assert receiver.admin.describe_group(receiver.name).lag == 0
+    receiver.reset(include_overtaken=True)
+    assert applied(receiver) == [1]
+
+
+def test_a_plain_reset_over_a_skipped_message_is_refused_also_if_its_key_has_moved(receiver):
+    name = receiver.create(order="key").name
+    receiver.admin.create_group(name)
+    send(receiver, 1, 2, 3, 4)
+    receiver.reset(to="latest")
+    receiver.admin.update_topic(name, queues=4)
+    send(receiver, 11, 12, 14)
+    applied(receiver)
+    with pytest.raises(OutOfRange, match="after later messages of their keys"):
+        receiver.reset()
+
+
+def test_a_plain_reset_over_a_letter_that_died_again_is_refused(receiver):
+    send(receiver.create(order="key"), 1, 11)
+    receiver.rejected = {1}
+    applied(receiver)
+    receiver.admin.redrive_dead_letters(receiver.name, receiver.name, include_overtaken=True)
+    applied(receiver)
+    with pytest.raises(OutOfRange, match="after later messages of their keys"):
+        receiver.reset()
+
+
+def test_a_plain_reset_delivers_dead_letters_whose_later_messages_are_dead_or_unread(receiver):
+    send(receiver.create(order="key"), 1, 11, 2)
+    receiver.rejected = {1, 11}
+    applied(receiver)
+    receiver.rejected = set()
+    send(receiver, 21)
+    receiver.reset()
+    assert applied(receiver) == [1, 11, 21]
+
+
+def send_copy(receiver, number, **options):
+    """Send as an outbox does, with an id that all copies of the number share."""
+    record = outgoing(receiver.name, number, **options)
+    identity = f"{number:016x}{content_hash(receiver.name, Record.FromString(record.record))}"
+    receiver.tally.publish(receiver.name, number, headers={RELAYED_HEADER: identity}, **options)
+
+
+@on_both
+@pytest.mark.parametrize("until_offset", [None, 3])
+def test_a_reapply_that_begins_between_two_copies_is_refused(receiver, until_offset):
+    receiver.create(order="key")
+    for number in (1, 11, 1):
+        send_copy(receiver, number, key="k1")
+    assert applied(receiver) == [1, 11]
+
+    with pytest.raises(OutOfRange, match="second copies") as refusal:
+        reapply(receiver, 1, until_offset, include_overtaken=bool(until_offset))
+
+    receiver.reset(to=re.search(r"Begin at (\S+)", refusal.value.hint)[1], reapply=True)
+    assert applied(receiver) == [1, 11]
+    reapply(receiver, 2, None, include_second_copies=True)
+    assert applied(receiver) == [1]
+
+
+def test_a_first_copy_counts_in_any_queue(receiver):
+    name = receiver.create().name
+    send_copy(receiver, 1, key="k1")
+    receiver.admin.update_topic(name, queues=4)
+    send_copy(receiver, 1, key="k1")
+    applied(receiver)
+    queue = xxhash.xxh64_intdigest(b"k1") % 4
+    assert queue != 0
+    with pytest.raises(OutOfRange, match="second copies"):
+        receiver.admin.reset_group(name, name, queue=queue, offset=0, reapply=True)
+
+
+def test_a_second_copy_is_reapplied_if_the_first_is_a_dead_letter(receiver):
+    receiver.create()
+    send_copy(receiver, 1)
+    receiver.rejected = {1}
+    applied(receiver)
+    receiver.rejected = set()
+    send_copy(receiver, 1)
+    applied(receiver)
+    reapply(receiver, 1, None)
+    assert applied(receiver) == [1]
+
+
+def test_a_check_that_would_remember_too_much_refuses(receiver, monkeypatch):
+    monkeypatch.setattr(reset_checks, "REMEMBERED_MAX", 1)
+    receiver.create()
+    for number in range(3):
+        send_copy(receiver, number)
+    applied(receiver)
+    with pytest.raises(OutOfRange, match="too large to check"):
+        reapply(receiver, 1, None)

@@ -1,5 +1,6 @@
 """Reset a consumer group, and find messages by key and time."""
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -8,6 +9,8 @@ import structlog
 from msgspec.structs import asdict, replace
 
 from tallymq.proto.broker_logic.reapplying import needs_check, overtaken
+from tallymq.proto.broker_logic.reconciliation import Scan
+from tallymq.proto.broker_logic.reset_checks import Check, Page, TooLarge, check_inboxes
 from tallymq.proto.broker_logic.resets import (
     ResetRequest,
     ResetResult,
@@ -28,7 +31,8 @@ from tallymq.service.core.admin.groups.handlers import find_group
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.queries.replica_queries import check_ranges, reset_plans
+from tallymq.service.core.overtaking import check_deadline_s
+from tallymq.service.core.queries.replica_queries import check_ranges, reset_check_page, reset_plans
 from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.survey import ask_each
@@ -41,6 +45,8 @@ from tallymq.txn.queries import resets
 
 SCANS_MAX = 2
 """Concurrent scans on a node; others wait. Each holds a batch and its results in memory."""
+INBOX_CHECK_S_MAX = 300
+"""The most that a reset reads for `check_inboxes`, if its call has twice as long."""
 
 log = structlog.get_logger("tallymq.service.core.admin.replay")
 
@@ -78,6 +84,8 @@ class ReplayAdmin:
         is_checked = needs_check(topic, planned := as_pending(command))
         if is_checked:
             await self._refuse_overtaken(topic, planned)
+        if is_upgraded:
+            await self._run_check(principal, topic, check_inboxes(request, topic, plans))
         if request.dry_run:
             return ResetResult(command.reset, plans)
         await require_version(self._cluster, metadata, machine_version([command]))
@@ -141,6 +149,22 @@ class ReplayAdmin:
         shards = {topic.queue_shards[each.queue] for each in planned.targets}
         if objection := max(await self._ask_leaders(shards, objection_of)):
             raise overtaken(objection)
+
+    async def _run_check(self, principal: Principal, topic: TopicInfo, check: Check) -> None:
+        until_s = check_deadline_s(INBOX_CHECK_S_MAX)
+        with suppress(StopIteration):
+            wanted = next(check)
+            async with self._scans.queue(principal.name):
+                while asyncio.get_running_loop().time() < until_s:
+                    wanted = check.send(await self._read_page(topic, wanted))
+            check.throw(TooLarge())
+
+    async def _read_page(self, topic: TopicInfo, wanted: Scan) -> Page:
+        async def read(shard: Shard) -> Page:
+            return await self._cluster.query_leader(reset_check_page, shard, topic.topic_id, wanted)
+
+        (page,) = await self._ask_leaders([topic.queue_shards[wanted.queue]], read)
+        return page
 
     async def _ask_leaders[Answer](
         self, shards: Iterable[int], ask: Callable[[Shard], Awaitable[Answer]]

@@ -75,7 +75,8 @@ class GroupRequests:
 def _reset_request(call: Call) -> ResetRequest:
     names = call.group(call.fields.get("group", "")), call.topic(call.fields.get("topic", ""))
     queue, offset = call.number("queueId", -1), call.number("offset", -1)
-    request = ResetRequest(*names, queue=None if queue < 0 else queue)
+    # RocketMQ's consumers have no inbox, so they get every replayed message in order.
+    request = ResetRequest(*names, queue=None if queue < 0 else queue, include_overtaken=True)
     if queue >= 0 and offset >= 0:
         return replace(request, to=admin_pb2.RESET_TO_OFFSET, offset=offset)
     if call.fields.get("timestamp") == "-1":

@@ -8,7 +8,6 @@ from tallymq._shared.group_changes import (
     WITHOUT_REAPPLY,
     reset_effects,
     reset_impact,
-    second_copies_warnings,
     trimmed_warning,
 )
 from tallymq.proto import admin_pb2 as pb
@@ -104,7 +103,6 @@ async def _ask_reset(visit: Visit) -> Prompt:
         f"It gets {counted(reset.replayed, 'message')} again, and inboxes {inboxes}",
         f"It skips up to {counted(reset.skipped, 'unfinished message')}, and none that arrives from now on.",
         *reset_effects(reset.replayed, reset.skipped, dead_letters, has_filter=has_filter),
-        *second_copies_warnings((each.first_offset, each.target_offset) for each in reply.queues if request.reapply),
         "Messages in flight lose their leases.",
     ]
     # A relative time and the end are fixed now, so that the reset does what the plan says.

@@ -1,0 +1,164 @@
+"""Refuses a reset that would make an inbox apply an old message after newer ones, for the server and `memory://`.
+
+A reset delivers in order, but an inbox skips some of what it delivers. That goes wrong in two ways:
+
+- Without `reapply`, it applies only the messages that it has no row for, such as dead letters.
+- With `reapply`, it knows a second copy only if the first copy is in the same replay epoch.
+
+The copies of a message without a key may be on different shards. So a check yields each scan that it needs, and its
+caller sends it the page.
+"""
+
+from collections.abc import Callable, Generator, Iterator, Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.overtaking import Replica
+from tallymq.proto.broker_logic.reconciliation import OFFSET_MAX, Scan, ScannedMessage, Scanner
+from tallymq.proto.broker_logic.resets import ResetRequest, time_text
+from tallymq.txn.model.answers import QueuePlan, TopicInfo
+
+REMEMBERED_MAX = 500_000
+"""The most ids or keys that a check keeps in memory."""
+
+_WITHOUT_ROW = (pb.MESSAGE_FATE_DEAD_LETTER, pb.MESSAGE_FATE_UNKNOWN)
+_ROWLESS_HINT = (
+    "If the handler sets a state, or has no inbox, pass --reapply. If it adds something, as transfers do, pass "
+    "--include-overtaken (include_overtaken)."
+)
+_COPIES_HINT = "To apply them all the same, pass --include-second-copies (include_second_copies)."
+
+
+class Page(Struct, frozen=True):
+    """Some messages of a queue that pass the group's filter. `next_offset` is OFFSET_MAX after the last page."""
+
+    messages: list[ScannedMessage]
+    next_offset: int
+
+
+class TooLarge(Exception):
+    """A check has used up its memory or its time. The caller throws this into the check to end it."""
+
+
+type Check = Generator[Scan, Page]
+
+
+class PageReader:
+    """Answers one scan of a check. Run `steps` to its end, and then call `page`."""
+
+    def __init__(self, replica: Replica, topic_id: int, scan: Scan) -> None:
+        self._scanner = Scanner(lambda: replica.view, replica.read, scan)
+        self._topic_id = topic_id
+
+    def steps(self) -> Iterator[None]:
+        """Read the queue, and yield after each small step. Raises Refused."""
+        return self._scanner.run(self._topic_id, 0)
+
+    def page(self) -> Page:
+        """Return what was read."""
+        scanned = self._scanner.scanned
+        passed = [each for each in scanned.messages if each.offset not in self._scanner.filtered]
+        return Page(passed, scanned.next_offset if scanned.next_offset < scanned.stop_offset else OFFSET_MAX)
+
+
+def check_inboxes(request: ResetRequest, topic: TopicInfo, plans: Sequence[QueuePlan]) -> Check:
+    """Yield the scans that a reset needs before it begins. Raises Refused."""
+    try:
+        if request.reapply and not request.include_second_copies:
+            yield from _check_second_copies(request, topic, plans)
+        elif not request.reapply and topic.ordered_by_key and not request.include_overtaken:
+            yield from _check_rowless(request, topic, plans)
+    except TooLarge:
+        sought = "second copies of messages from before the position" if request.reapply else "overtaken messages"
+        raise Refused(
+            Error.OUT_OF_RANGE,
+            f"a check has half of the call's timeout, and remembers {REMEMBERED_MAX:,} messages",
+            message=f"The topic is too large to check for {sought}. Nothing changed.",
+            hint=f"A longer --timeout may be enough. {_COPIES_HINT if request.reapply else _ROWLESS_HINT}",
+        ) from None
+
+
+def _check_second_copies(request: ResetRequest, topic: TopicInfo, plans: Sequence[QueuePlan]) -> Check:
+    # Without growth, a key-ordered topic has all copies of a message in one queue.
+    is_one_queue_enough = topic.ordered_by_key and not topic.earlier_counts
+    earlier_ends = {} if is_one_queue_enough else dict.fromkeys(range(len(topic.queue_shards)), OFFSET_MAX)
+    earlier_ends |= {each.queue: each.target_offset if each.target_offset > each.first_offset else 0 for each in plans}
+    if not any(earlier_ends.values()):
+        return
+    reapplied_ms: dict[bytes, int] = {}
+    first_copies_ms: list[int] = []
+
+    def note_reapplied(message: ScannedMessage) -> None:
+        if message.outbox_id and not message.redriven:
+            _remember(reapplied_ms, message.outbox_id, message.visible_time_ms)
+
+    def note_earlier(message: ScannedMessage) -> None:
+        # If the first copy is a dead letter, the second is the one that took effect.
+        is_copied = message.visible_time_ms <= reapplied_ms.get(message.outbox_id, -1)
+        if is_copied and not message.redriven and message.fate != pb.MESSAGE_FATE_DEAD_LETTER:
+            first_copies_ms.append(message.visible_time_ms)
+
+    for plan in plans:
+        yield from _read(request, plan.queue, plan.target_offset, plan.epoch_end_offset, note_reapplied)
+    if reapplied_ms:
+        for queue, end_offset in earlier_ends.items():
+            yield from _read(request, queue, 0, end_offset, note_earlier)
+    if first_copies_ms:
+        raise Refused(
+            Error.OUT_OF_RANGE,
+            f"found {len(first_copies_ms):,}",
+            message="The reset would apply second copies of messages from before its position. Nothing changed.",
+            hint=f"Begin at {time_text(min(first_copies_ms))} on all queues, so that an inbox knows the copies again. "
+            + _COPIES_HINT,
+        )
+
+
+def _check_rowless(request: ResetRequest, topic: TopicInfo, plans: Sequence[QueuePlan]) -> Check:
+    rowless: dict[bytes, None] = {}
+    last_applied: dict[bytes, bytes] = {}
+
+    def note(message: ScannedMessage) -> None:
+        if not message.keys:
+            return
+        key = message.keys[0]
+        if message.fate == pb.MESSAGE_FATE_ACKNOWLEDGED and not message.redriven:
+            is_overtaken = key in rowless
+            _remember(last_applied, key, message.message_id)
+        elif message.fate in _WITHOUT_ROW and not message.repaired:
+            # A letter that died again looks acknowledged at its first offset, and is applied there.
+            is_overtaken = message.redriven and last_applied.get(key, message.message_id) != message.message_id
+            _remember(rowless, key, None)
+        else:
+            is_overtaken = False
+        if is_overtaken:
+            raise Refused(
+                Error.OUT_OF_RANGE,
+                message="An inbox would apply dead letters or skipped messages after later messages of their keys. "
+                "Nothing changed.",
+                hint=_ROWLESS_HINT,
+            )
+
+    # Ascending, because a key's older messages are in the parents of its queue.
+    for plan in plans:
+        if plan.has_unhandled or (rowless and topic.earlier_counts):
+            yield from _read(request, plan.queue, plan.target_offset, plan.next_offset, note)
+
+
+def _read(request: ResetRequest, queue: int, offset: int, end: int, note: Callable[[ScannedMessage], None]) -> Check:
+    # Only a scan with keys goes on beyond the group's position.
+    scan = Scan(request.group, request.topic, queue, offset, with_keys=True, with_outbox_ids=request.reapply)
+    while scan.offset < end:
+        page = yield scan
+        for message in page.messages:
+            if message.offset < end:
+                note(message)
+        scan = replace(scan, offset=page.next_offset)
+
+
+def _remember[Value](known: dict[bytes, Value], name: bytes, value: Value) -> None:
+    known[name] = value
+    if len(known) > REMEMBERED_MAX:
+        raise TooLarge
