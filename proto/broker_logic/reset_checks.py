@@ -5,14 +5,13 @@ A reset delivers in order, but an inbox skips some of what it delivers. That goe
 - Without `reapply`, it applies only the messages that it has no row for, such as dead letters.
 - With `reapply`, it knows a second copy only if the first copy is in the same replay epoch.
 
-The copies of a message without a key may be on different shards. So a check yields each scan that it needs, and its
-caller sends it the page.
+The copies of a message without a key may be on different shards. So a check yields a request for each page that it
+needs, and its caller sends it that page.
 """
 
 from collections.abc import Callable, Generator, Iterator, Sequence
 
-from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.errors import Error, Refused
@@ -20,6 +19,7 @@ from tallymq.proto.broker_logic.overtaking import Replica
 from tallymq.proto.broker_logic.reconciliation import OFFSET_MAX, Scan, ScannedMessage, Scanner
 from tallymq.proto.broker_logic.resets import ResetRequest, time_text
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
+from tallymq.txn.model.types import Struct
 
 REMEMBERED_MAX = 500_000
 """The most ids or keys that a check keeps in memory."""
@@ -30,6 +30,16 @@ _ROWLESS_HINT = (
     "--include-overtaken (include_overtaken)."
 )
 _COPIES_HINT = "To apply them all the same, pass --include-second-copies (include_second_copies)."
+
+
+class PageRequest(Struct, frozen=True):
+    """Asks for a group's messages in a queue, from an offset on."""
+
+    group: str
+    topic: str
+    queue: int
+    offset: int
+    with_outbox_ids: bool
 
 
 class Page(Struct, frozen=True):
@@ -43,13 +53,15 @@ class TooLarge(Exception):
     """A check has used up its memory or its time. The caller throws this into the check to end it."""
 
 
-type Check = Generator[Scan, Page]
+type Check = Generator[PageRequest, Page]
 
 
 class PageReader:
-    """Answers one scan of a check. Run `steps` to its end, and then call `page`."""
+    """Answers one request of a check. Run `steps` to its end, and then call `page`."""
 
-    def __init__(self, replica: Replica, topic_id: int, scan: Scan) -> None:
+    def __init__(self, replica: Replica, topic_id: int, wanted: PageRequest) -> None:
+        # Only a scan with keys goes on beyond the group's position.
+        scan = Scan(**asdict(wanted), with_keys=True)
         self._scanner = Scanner(lambda: replica.view, replica.read, scan)
         self._topic_id = topic_id
 
@@ -65,7 +77,7 @@ class PageReader:
 
 
 def check_inboxes(request: ResetRequest, topic: TopicInfo, plans: Sequence[QueuePlan]) -> Check:
-    """Yield the scans that a reset needs before it begins. Raises Refused."""
+    """Yield the requests that a reset needs before it begins. Raises Refused."""
     try:
         if request.reapply and not request.include_second_copies:
             yield from _check_second_copies(request, topic, plans)
@@ -148,14 +160,13 @@ def _check_rowless(request: ResetRequest, topic: TopicInfo, plans: Sequence[Queu
 
 
 def _read(request: ResetRequest, queue: int, offset: int, end: int, note: Callable[[ScannedMessage], None]) -> Check:
-    # Only a scan with keys goes on beyond the group's position.
-    scan = Scan(request.group, request.topic, queue, offset, with_keys=True, with_outbox_ids=request.reapply)
-    while scan.offset < end:
-        page = yield scan
+    wanted = PageRequest(request.group, request.topic, queue, offset, with_outbox_ids=request.reapply)
+    while wanted.offset < end:
+        page = yield wanted
         for message in page.messages:
             if message.offset < end:
                 note(message)
-        scan = replace(scan, offset=page.next_offset)
+        wanted = replace(wanted, offset=page.next_offset)
 
 
 def _remember[Value](known: dict[bytes, Value], name: bytes, value: Value) -> None:

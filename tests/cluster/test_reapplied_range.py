@@ -1,4 +1,4 @@
-"""A reapplied range arrives once and in order, although every node is killed while it is appended."""
+"""A reapplied range arrives once and in order, although every node is killed, and a reset checks all shards."""
 
 import asyncio
 from collections import defaultdict
@@ -9,6 +9,10 @@ from datetime import UTC, datetime
 import pytest
 
 from tallymq import AsyncTally, Tally, TallyError
+from tallymq._base.records import outgoing
+from tallymq.exceptions import OutOfRange
+from tallymq.proto.headers import RELAYED_HEADER, content_hash
+from tallymq.proto.messaging_pb2 import Record
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -59,3 +63,26 @@ def test_a_range_outlives_its_caller_and_its_leaders(tmp_path, _attempt):
                 by_key[message.key].append(message.json())
                 message.ack()
             assert by_key == {str(key): list(range(key, COUNT, KEYS)) for key in range(KEYS)}
+
+
+def test_a_first_copy_is_found_on_the_shards_of_other_leaders(tmp_path):
+    settings = {"shards": 3, "spread_queues": True, "balance_interval_ms": 500}
+    with Cluster.create(tmp_path, node_count=3, settings=settings) as cluster:
+        cluster.start()
+        cluster.wait_balanced()
+        with Tally(cluster.url) as tally:
+            tally.admin.create_topic("orders", queues=3)
+            tally.admin.create_group("stock")
+            record = Record.FromString(outgoing("orders", "paid").record)
+            headers = {RELAYED_HEADER: "0" * 16 + content_hash("orders", record)}
+
+            def are_all_queues_used():
+                tally.publish("orders", "paid", headers=headers)
+                return all(each.next_offset for each in tally.admin.describe_topic("orders").queues)
+
+            wait_for("a copy in each queue", are_all_queues_used)
+            last = tally.publish("orders", "paid", headers=headers)
+            queues = tally.admin.describe_topic("orders").queues
+            with pytest.raises(OutOfRange, match="second copies") as refusal:
+                tally.admin.reset_group("stock", "orders", queue=last.queue, offset=last.offset, reapply=True)
+            assert f"found {sum(each.next_offset for each in queues) - 1}" in str(refusal.value)

@@ -31,6 +31,8 @@ class Resetter(AdminClient):
                 reapply=chance.random() < 0.5,
                 request_id=str(number),
             )
+            # The simulated consumers have no inbox.
+            request.include_overtaken = not request.reapply
             if chance.random() < 0.3:
                 request.queue = chance.randrange(2 * self.world.shape.shards)
             if request.to == pb.RESET_TO_TIME:

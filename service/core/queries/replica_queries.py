@@ -13,8 +13,7 @@ from typing import Any, NamedTuple
 from tallymq.proto.broker_logic import reapplying
 from tallymq.proto.broker_logic.departures import Stake, stake_on
 from tallymq.proto.broker_logic.lag import unfinished_on
-from tallymq.proto.broker_logic.reconciliation import Scan
-from tallymq.proto.broker_logic.reset_checks import Page, PageReader
+from tallymq.proto.broker_logic.reset_checks import Page, PageReader, PageRequest
 from tallymq.proto.broker_logic.topics import size_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
@@ -310,9 +309,9 @@ async def check_ranges(shard: Shard, topic: TopicInfo, planned: PendingReset) ->
     return check.objection
 
 
-async def reset_check_page(shard: Shard, topic_id: int, scan: Scan) -> Page:
-    """Answer one scan of `check_inboxes`."""
-    reader = PageReader(shard, topic_id, scan)
+async def reset_check_page(shard: Shard, topic_id: int, wanted: PageRequest) -> Page:
+    """Answer one request of `check_inboxes`."""
+    reader = PageReader(shard, topic_id, wanted)
     slices = TimeSlices(SLICE_S)
     for _ in reader.steps():
         await slices.pause()

@@ -9,8 +9,7 @@ import structlog
 from msgspec.structs import asdict, replace
 
 from tallymq.proto.broker_logic.reapplying import needs_check, overtaken
-from tallymq.proto.broker_logic.reconciliation import Scan
-from tallymq.proto.broker_logic.reset_checks import Check, Page, TooLarge, check_inboxes
+from tallymq.proto.broker_logic.reset_checks import Check, Page, PageRequest, TooLarge, check_inboxes
 from tallymq.proto.broker_logic.resets import (
     ResetRequest,
     ResetResult,
@@ -159,7 +158,7 @@ class ReplayAdmin:
                     wanted = check.send(await self._read_page(topic, wanted))
             check.throw(TooLarge())
 
-    async def _read_page(self, topic: TopicInfo, wanted: Scan) -> Page:
+    async def _read_page(self, topic: TopicInfo, wanted: PageRequest) -> Page:
         async def read(shard: Shard) -> Page:
             return await self._cluster.query_leader(reset_check_page, shard, topic.topic_id, wanted)
 
