@@ -147,7 +147,7 @@ class QueuePlan(Struct, frozen=True):
     split_offset: int = 0
     """On a key-ordered topic that has grown, the messages below this offset may have keys that are in added queues."""
     has_unhandled: bool = False
-    """Whether the group may have finished a message from the target on without handling it, as a dead letter."""
+    """Whether the group may have left a message from the target on unhandled, and handled a later one."""
 
     @property
     def epoch_end_offset(self) -> int:

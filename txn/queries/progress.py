@@ -51,10 +51,13 @@ class Progress:
         )
 
     def has_unhandled_from(self, offset: int) -> bool:
-        """Return whether a message from this offset on may be a dead letter, or have been passed over."""
+        """Return whether a message from this offset on is a dead letter, or was passed over before a handled one."""
         if offset >= self.queue.next_offset:
             return False
-        if any(end > offset for _, end in self.cursor.unhandled):
+        # After a split, the handled message may be in an added queue.
+        if any(
+            end > offset and (end < self.cursor.next_offset or self.queue.split) for _, end in self.cursor.unhandled
+        ):
             return True
         letters = spanning(self._draft, keys.dead_key(self._cursor_id, offset), self.queue.next_offset, DeadState)
         return next(letters, None) is not None

@@ -294,3 +294,13 @@ def test_a_check_that_would_remember_too_much_refuses(receiver, monkeypatch):
     applied(receiver)
     with pytest.raises(OutOfRange, match="too large to check"):
         reapply(receiver, 1, None)
+
+
+def test_a_group_that_has_handled_nothing_goes_back_without_a_check(receiver, monkeypatch):
+    monkeypatch.setattr(reset_checks, "REMEMBERED_MAX", 1)
+    name = receiver.create(order="key").name
+    receiver.admin.create_group(name)
+    send(receiver, 1, 2, 11)
+    receiver.reset(to="latest")
+    receiver.reset()
+    assert of_key(applied(receiver), 1) == [1, 11]
