@@ -134,7 +134,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Let the tests of CI fork their nodes, unless they need the machine to themselves."""
-    needs_new_interpreter = newest.IS_ON or any(marker.name in {"soak", "alone"} for marker in item.iter_markers())
+    is_slow = any(marker.name in {"soak", "alone"} for marker in item.iter_markers())
+    needs_new_interpreter = newest.IS_ON or newest.IS_THIS_PYTHON or is_slow
     # The system libraries of macOS are not safe to use after a fork.
     forks.enabled = sys.platform == "linux" and not needs_new_interpreter
 

@@ -8,14 +8,14 @@ from tests.support.toolchains import run
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_newest_python]
 
-# The guard depends on CPython's structures and on sqlite3. The last file reaches a real node, on both transports.
+# The guard depends on CPython's structures and on sqlite3. The last files also use a real node.
 FILES = (
     "tests/sdk/databases/test_savepoints.py",
     "tests/sdk/databases/test_process_wide_changes.py",
     "tests/sdk/databases/test_aiosqlite.py",
     "tests/sdk/databases/test_sqlalchemy.py",
     "tests/sdk/transactions/test_transactions.py",
-    "tests/sdk/transport/test_light.py",
+    "tests/sdk/transactions/test_half_messages.py",
 )
 
 

@@ -13,8 +13,9 @@ IS_ON = bool(os.environ.get("TEST_ON_NEWEST"))
 """Whether the tests' helpers use these releases in place of the usual ones."""
 PYTHON = ROOT / "build/python3-newest/bin/python"
 """Has the client and its drivers, but cannot run a node. The name makes the Makefile keep its link to the source."""
+IS_THIS_PYTHON = Path(sys.prefix) == PYTHON.parents[1]
 CLIENT_PYTHON = str(PYTHON) if IS_ON else sys.executable
-SERVER_PYTHON = str(ROOT / ".venv/bin/python") if sys.prefix == str(PYTHON.parents[1]) else sys.executable
+SERVER_PYTHON = str(ROOT / ".venv/bin/python") if IS_THIS_PYTHON else sys.executable
 
 
 def prefix(package: str) -> Path:
