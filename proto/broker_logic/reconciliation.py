@@ -167,7 +167,7 @@ class Scanner:
 
     def run(self, topic_id: int, time_ms: int, offsets_max: int | None = None) -> Iterator[None]:
         """Fill `scanned`, yielding after each step. The state may change between steps. Raises Refused."""
-        request, now = self._request, self._progress(topic_id)
+        request, now = self._request, self.progress(topic_id)
         queue, since_ms = now.queue, request.since_time_ms
         since = resets.offset_at(self._view(), request.topic, request.queue, since_ms) if since_ms else 0
         start = min(max(request.offset, queue.first_offset, since), queue.next_offset)
@@ -189,14 +189,15 @@ class Scanner:
         )
         until = min(scanned.stop_offset, start + (offsets_max or OFFSETS_MAX))
         while scanned.next_offset < until and self._read_bytes < READ_BYTES_MAX and self._key_bytes < KEY_BYTES_MAX:
-            now = self._progress(topic_id)
+            now = self.progress(topic_id)
             if now.queue.first_offset > scanned.next_offset:
                 # The next call's start_offset shows what retention has removed.
                 return
             scanned.next_offset = self._step(now, scanned.next_offset, min(scanned.next_offset + STEP, until))
             yield
 
-    def _progress(self, topic_id: int) -> Progress:
+    def progress(self, topic_id: int) -> Progress:
+        """Return the group's current state on the queue. Raises Refused."""
         found = progress(self._view(), self._request.group, self._request.topic, topic_id, self._request.queue)
         if isinstance(found, Rejection):
             raise Refused(Error.TOPIC_NOT_READY, self._request.topic)

@@ -19,13 +19,16 @@ from tallymq.proto.broker_logic.overtaking import Replica
 from tallymq.proto.broker_logic.reconciliation import OFFSET_MAX, Scan, ScannedMessage, Scanner
 from tallymq.proto.broker_logic.resets import ResetRequest, time_text
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
+from tallymq.txn.model.state import CursorState
 from tallymq.txn.model.types import Struct
 
 REMEMBERED_MAX = 500_000
 """The most ids or keys that a check keeps in memory."""
 
 _WITHOUT_ROW = (pb.MESSAGE_FATE_DEAD_LETTER, pb.MESSAGE_FATE_UNKNOWN)
-_ROWLESS_HINT = (
+_WITH_ROW = (pb.MESSAGE_FATE_ACKNOWLEDGED, pb.MESSAGE_FATE_UNKNOWN)
+"""An unknown fate is in both: after a change of its filter, nothing tells which messages the group had handled."""
+_UNHANDLED_HINT = (
     "If the handler sets a state, or has no inbox, pass --reapply. If it adds something, as transfers do, pass "
     "--include-overtaken (include_overtaken)."
 )
@@ -43,14 +46,20 @@ class PageRequest(Struct, frozen=True):
 
 
 class Page(Struct, frozen=True):
-    """Some messages of a queue that pass the group's filter. `next_offset` is OFFSET_MAX after the last page."""
+    """Some messages of a queue that pass the group's filter.
+
+    A message that the group has certainly skipped has the fate of a dead letter. `next_offset` is OFFSET_MAX after the
+    last page, and `read_offset` is the group's position.
+    """
 
     messages: list[ScannedMessage]
     next_offset: int
+    read_offset: int
+    has_redriven: bool
 
 
 class TooLarge(Exception):
-    """A check has used up its memory or its time. The caller throws this into the check to end it."""
+    """A check has reached the limit that the text names. The caller throws this into a check that has no time left."""
 
 
 type Check = Generator[PageRequest, Page]
@@ -70,10 +79,24 @@ class PageReader:
         return self._scanner.run(self._topic_id, 0)
 
     def page(self) -> Page:
-        """Return what was read."""
+        """Return what was read. Raises Refused."""
         scanned = self._scanner.scanned
-        passed = [each for each in scanned.messages if each.offset not in self._scanner.filtered]
-        return Page(passed, scanned.next_offset if scanned.next_offset < scanned.stop_offset else OFFSET_MAX)
+        cursor = self._scanner.progress(self._topic_id).cursor
+        passed = [_settled(each, cursor) for each in scanned.messages if each.offset not in self._scanner.filtered]
+        next_offset = scanned.next_offset if scanned.next_offset < scanned.stop_offset else OFFSET_MAX
+        return Page(passed, next_offset, cursor.next_offset, scanned.redriven_until_offset > scanned.start_offset)
+
+
+def _settled(message: ScannedMessage, cursor: CursorState) -> ScannedMessage:
+    """Replace an unknown fate, if the cursor tells more."""
+    if message.fate != pb.MESSAGE_FATE_UNKNOWN or message.redriven:
+        return message
+    if message.offset < cursor.followed_until:
+        # The group has finished it at another site, from which its inbox has come.
+        return replace(message, fate=pb.MESSAGE_FATE_ACKNOWLEDGED)
+    if any(first <= message.offset < end for first, end in cursor.skipped):
+        return replace(message, fate=pb.MESSAGE_FATE_DEAD_LETTER)
+    return message
 
 
 def check_inboxes(request: ResetRequest, topic: TopicInfo, plans: Sequence[QueuePlan]) -> Check:
@@ -82,14 +105,14 @@ def check_inboxes(request: ResetRequest, topic: TopicInfo, plans: Sequence[Queue
         if request.reapply and not request.include_second_copies:
             yield from _check_second_copies(request, topic, plans)
         elif not request.reapply and topic.ordered_by_key and not request.include_overtaken:
-            yield from _check_rowless(request, topic, plans)
-    except TooLarge:
+            yield from _check_unhandled(request, topic, plans)
+    except TooLarge as limit:
         sought = "second copies of messages from before the position" if request.reapply else "overtaken messages"
         raise Refused(
             Error.OUT_OF_RANGE,
-            f"a check has half of the call's timeout, and remembers {REMEMBERED_MAX:,} messages",
+            str(limit),
             message=f"The topic is too large to check for {sought}. Nothing changed.",
-            hint=f"A longer --timeout may be enough. {_COPIES_HINT if request.reapply else _ROWLESS_HINT}",
+            hint=_COPIES_HINT if request.reapply else _UNHANDLED_HINT,
         ) from None
 
 
@@ -103,12 +126,12 @@ def _check_second_copies(request: ResetRequest, topic: TopicInfo, plans: Sequenc
     reapplied_ms: dict[bytes, int] = {}
     first_copies_ms: list[int] = []
 
-    def note_reapplied(message: ScannedMessage) -> None:
+    def note_reapplied(message: ScannedMessage, _: Page) -> None:
         if message.outbox_id and not message.redriven:
             _remember(reapplied_ms, message.outbox_id, message.visible_time_ms)
 
-    def note_earlier(message: ScannedMessage) -> None:
-        # If the first copy is a dead letter, the second is the one that took effect.
+    def note_earlier(message: ScannedMessage, _: Page) -> None:
+        # If the first copy is a dead letter or was skipped, the second is the one that took effect.
         is_copied = message.visible_time_ms <= reapplied_ms.get(message.outbox_id, -1)
         if is_copied and not message.redriven and message.fate != pb.MESSAGE_FATE_DEAD_LETTER:
             first_copies_ms.append(message.visible_time_ms)
@@ -128,48 +151,57 @@ def _check_second_copies(request: ResetRequest, topic: TopicInfo, plans: Sequenc
         )
 
 
-def _check_rowless(request: ResetRequest, topic: TopicInfo, plans: Sequence[QueuePlan]) -> Check:
-    rowless: dict[bytes, None] = {}
-    last_applied: dict[bytes, bytes] = {}
+def _check_unhandled(request: ResetRequest, topic: TopicInfo, plans: Sequence[QueuePlan]) -> Check:
+    unhandled: dict[bytes, None] = {}
+    """The keys of the messages that may have no inbox row."""
+    last_handled: dict[bytes, bytes] = {}
+    """For each key, the id of the last message that may have one."""
 
-    def note(message: ScannedMessage) -> None:
-        if not message.keys:
+    def note(message: ScannedMessage, page: Page) -> None:
+        if not message.keys or message.repaired:
             return
         key = message.keys[0]
-        if message.fate == pb.MESSAGE_FATE_ACKNOWLEDGED and not message.redriven:
-            is_overtaken = key in rowless
-            _remember(last_applied, key, message.message_id)
-        elif message.fate in _WITHOUT_ROW and not message.repaired:
+        if message.redriven:
             # A letter that died again looks acknowledged at its first offset, and is applied there.
-            is_overtaken = message.redriven and last_applied.get(key, message.message_id) != message.message_id
-            _remember(rowless, key, None)
+            is_overtaken = message.fate in _WITHOUT_ROW and last_handled.get(key) not in (None, message.message_id)
         else:
-            is_overtaken = False
+            is_overtaken = message.fate in _WITH_ROW and key in unhandled
         if is_overtaken:
             raise Refused(
                 Error.OUT_OF_RANGE,
-                message="An inbox would apply dead letters or skipped messages after later messages of their keys. "
-                "Nothing changed.",
-                hint=_ROWLESS_HINT,
+                message="An inbox may apply dead letters, or skipped or filtered messages, after later messages of "
+                "their keys. Nothing changed.",
+                hint=_UNHANDLED_HINT,
             )
+        if message.fate in _WITHOUT_ROW:
+            _remember(unhandled, key, None)
+        if message.fate in _WITH_ROW and not message.redriven and (page.has_redriven or topic.earlier_counts):
+            _remember(last_handled, key, message.message_id)
 
+    by_queue = {each.queue: each for each in plans}
     # Ascending, because a key's older messages are in the parents of its queue.
-    for plan in plans:
-        if plan.has_unhandled or (rowless and topic.earlier_counts):
-            yield from _read(request, plan.queue, plan.target_offset, plan.next_offset, note)
+    for queue in range(len(topic.queue_shards)):
+        plan = by_queue.get(queue)
+        if (plan is not None and plan.has_unhandled) or (unhandled and topic.earlier_counts):
+            yield from _read(request, queue, 0 if plan is None else plan.target_offset, None, note)
 
 
-def _read(request: ResetRequest, queue: int, offset: int, end: int, note: Callable[[ScannedMessage], None]) -> Check:
+def _read(
+    request: ResetRequest, queue: int, offset: int, end: int | None, note: Callable[[ScannedMessage, Page], None]
+) -> Check:
+    """Note the messages from an offset on. Without an end, follow the group, whose consumers may be running."""
     wanted = PageRequest(request.group, request.topic, queue, offset, with_outbox_ids=request.reapply)
-    while wanted.offset < end:
+    end_offset = OFFSET_MAX if end is None else end
+    while wanted.offset < end_offset:
         page = yield wanted
+        end_offset = page.read_offset if end is None else end
         for message in page.messages:
-            if message.offset < end:
-                note(message)
+            if message.offset < end_offset:
+                note(message, page)
         wanted = replace(wanted, offset=page.next_offset)
 
 
 def _remember[Value](known: dict[bytes, Value], name: bytes, value: Value) -> None:
     known[name] = value
     if len(known) > REMEMBERED_MAX:
-        raise TooLarge
+        raise TooLarge(f"the check remembers at most {REMEMBERED_MAX:,} messages")

@@ -11,7 +11,7 @@ REAPPLIED_SENDS = (
     "handler that starts a saga, or publishes with `batch=`, is rolled back, with a dead letter `repair held`."
 )
 WITHOUT_REAPPLY = (
-    "An inbox applies only the messages that it has no row for, even after later ones of their keys. If the handler "
+    "An inbox applies only the messages that it has no row for. If its database has lost commits, and the handler "
     "sets a state, apply all of them again (--reapply), or that state may go back."
 )
 RANGE_EFFECTS = (

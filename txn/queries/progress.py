@@ -51,13 +51,13 @@ class Progress:
         )
 
     def has_unhandled_from(self, offset: int) -> bool:
-        """Return whether a message from this offset on is a dead letter, or was passed over before a handled one."""
-        if offset >= self.queue.next_offset:
+        """Return whether the group may have left a message from this offset on unhandled, and handled a later one."""
+        cursor = self.cursor
+        has_skipped_all = any(first <= offset and end >= cursor.next_offset for first, end in cursor.skipped)
+        # After a split, the later message may be in an added queue.
+        if offset >= self.queue.next_offset or (has_skipped_all and self.queue.split is None):
             return False
-        # After a split, the handled message may be in an added queue.
-        if any(
-            end > offset and (end < self.cursor.next_offset or self.queue.split) for _, end in self.cursor.unhandled
-        ):
+        if any(end > offset for _, end in cursor.unhandled):
             return True
         letters = spanning(self._draft, keys.dead_key(self._cursor_id, offset), self.queue.next_offset, DeadState)
         return next(letters, None) is not None

@@ -304,3 +304,37 @@ def test_a_group_that_has_handled_nothing_goes_back_without_a_check(receiver, mo
     receiver.reset(to="latest")
     receiver.reset()
     assert of_key(applied(receiver), 1) == [1, 11]
+
+
+def test_a_plain_reset_of_one_queue_looks_into_the_queues_that_took_its_keys(receiver):
+    name = receiver.create(order="key").name
+    send(receiver, 1)
+    receiver.rejected = {1}
+    applied(receiver)
+    receiver.admin.update_topic(name, queues=4)
+    send(receiver, 11)
+    applied(receiver)
+    with pytest.raises(OutOfRange, match="after later messages of their keys"):
+        receiver.reset(queue=0)
+
+
+def test_a_plain_reset_after_a_wider_filter_is_refused(receiver):
+    name = receiver.create(order="key").name
+    receiver.admin.create_group(name)
+    receiver.admin.update_group(name, topic=name, tags="shipped")
+    receiver.send(1, key="k", tag="paid")
+    receiver.send(2, key="k", tag="shipped")
+    applied(receiver)
+    receiver.admin.update_group(name, topic=name, tags="*")
+    with pytest.raises(OutOfRange, match="after later messages of their keys"):
+        receiver.reset()
+
+
+def test_a_second_copy_is_reapplied_if_the_first_was_skipped(receiver):
+    receiver.admin.create_group(receiver.create().name)
+    send_copy(receiver, 1)
+    receiver.reset(to="latest")
+    send_copy(receiver, 1)
+    applied(receiver)
+    reapply(receiver, 1, None)
+    assert applied(receiver) == [1]

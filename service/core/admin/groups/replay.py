@@ -156,7 +156,7 @@ class ReplayAdmin:
             async with self._scans.queue(principal.name):
                 while asyncio.get_running_loop().time() < until_s:
                     wanted = check.send(await self._read_page(topic, wanted))
-            check.throw(TooLarge())
+            check.throw(TooLarge("the check has half of the call's time, so a longer --timeout may be enough"))
 
     async def _read_page(self, topic: TopicInfo, wanted: PageRequest) -> Page:
         async def read(shard: Shard) -> Page:
