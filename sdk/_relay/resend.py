@@ -14,6 +14,9 @@ from tallymq._outbox.kept_rows import Selection
 from tallymq._outbox.rows import Row, begin_watched
 from tallymq.exceptions import ConfigurationError
 
+KEYS_MAX = 1_000_000
+"""The most keys of a topic that a resend remembers. A further key's rows count as overtaken, and are never skipped."""
+
 
 class Overtaken(enum.Enum):
     """What happens to the rows that may be overtaken."""
@@ -102,7 +105,8 @@ def _count(selection: Selection) -> Generator[Statement, Rows, tuple[Part, dict[
             rows += 1
             if key := row.outgoing.key:
                 keyed += 1
-                last_ids[key] = max(row.number, last_ids.get(key, row.number))
+                if key in last_ids or len(last_ids) < KEYS_MAX:
+                    last_ids[key] = max(row.number, last_ids.get(key, row.number))
         after = packs[-1].position
     return Part(selection.group, selection.topic, rows, keyed - len(last_ids)), last_ids
 

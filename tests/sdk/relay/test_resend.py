@@ -6,6 +6,7 @@ import pytest
 
 from tallymq._base.records import outgoing
 from tallymq._outbox import rows
+from tallymq._relay import resend as resending
 from tallymq.cli.exits import Exit
 from tests.support.sdk.keeping import age, commit, kept_count, send, sender
 from tests.support.sdk.outbox import Seen
@@ -42,6 +43,13 @@ def test_a_key_ordered_topic_needs_a_choice_for_overtaken_rows(resend, db):
     assert refused.code == Exit.REFUSED
     assert "--include-overtaken" in refused.err
     assert db.bodies() == []
+
+
+def test_the_rows_of_a_key_beyond_the_limit_count_as_overtaken(resend, db, monkeypatch):
+    monkeypatch.setattr(resending, "KEYS_MAX", 1)
+    assert json.loads(resend("--dry-run", "-o", "json").out)[0]["overtaken"] == 2
+    resend("--skip-overtaken", "--yes")
+    assert db.bodies() == [b"2", b"3"]
 
 
 @every_dialect
