@@ -80,10 +80,12 @@ def test_a_read_only_server_answers_no_check_and_uses_no_attempt(go_test, cluste
 
 @pytest.mark.soak
 @pytest.mark.needs_mysql
-def test_on_mysql(go_test, cluster):
+def test_on_mysql(go_test, cluster, postgres):
     with MySql() as server:
+        # The selection includes the tests that have no subtests, and some of those use PostgreSQL.
+        servers = {"TEST_MARIADB": f"127.0.0.1:{server.port}", "TEST_POSTGRES": f"127.0.0.1:{postgres.port}"}
         for selection in ("-test.run=^Test[^A]/^mysql", "-test.run=^TestAloneReadOnlyServer$"):
-            go_test(selection, cluster.addresses, TEST_MARIADB=f"127.0.0.1:{server.port}")
+            go_test(selection, cluster.addresses, **servers)
 
 
 @pytest.mark.soak
