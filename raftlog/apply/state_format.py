@@ -24,6 +24,7 @@ in every later format without change, so no data is migrated.
   them. It would then apply a consumer's filter to all, and deliver other messages than the other replicas.
 - 19: messages that were appended again in a new replay epoch (version 21). An older version would deliver them in the
   group's former epoch. It would also lose the databases that a group excludes, and what former groups had read.
+  Nor does it know the timer that the frames of an entry share.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery keeps it, or raises it to 9 or
 12; see `txn.epochs.begin`.

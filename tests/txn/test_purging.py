@@ -184,7 +184,7 @@ def test_the_ids_of_purged_messages_are_deleted_with_their_queue(one_queue):
     assert purge_delayed(queue) == 6
     assert any(queue.do(c.DropQueue("t", 1, 0, 1)).complete for _ in range(10))
     assert id_records(queue) == [0, 0, 0]
-    assert {keys.timer_parts(key)[1] for key, _ in stored(queue, keys.TIMERS)} == {keys.Timer.FRAME}
+    assert {keys.timer_parts(key)[1] for key, _ in stored(queue, keys.TIMERS)} == {keys.Timer.ENTRY_FRAMES}
 
 
 def test_a_delayed_transaction_that_was_in_doubt_at_the_preview_stays(one_queue):

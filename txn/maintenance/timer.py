@@ -48,6 +48,8 @@ def _fire(draft: Draft, key: bytes, limit: int) -> int:
         if complete:
             draft.delete(key)
         return max(forgotten, 1)
+    if timer == keys.Timer.ENTRY_FRAMES:
+        return frame.forget_listed(draft, key)
     draft.delete(key)
     if timer == keys.Timer.IN_FLIGHT:
         return _end_range(draft, due_ms, rest)

@@ -12,7 +12,7 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from tallymq.txn.messages import delayed_index, usage
+from tallymq.txn.messages import delayed_index, shared_expiry, usage
 from tallymq.txn.messages.queue import find_for_frame
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import (
@@ -25,8 +25,8 @@ from tallymq.txn.model.commands import (
 )
 from tallymq.txn.model.draft import Draft, encode
 from tallymq.txn.model.outcomes import HalfBatchStored, Prepared, Rejection, Stored, StoredBatch
-from tallymq.txn.model.state import FrameBatch, FrameState, QueueState, Source
-from tallymq.txn.model.types import Batch, Identity, Participant, Reference, Request, Struct
+from tallymq.txn.model.state import ExpiringFrames, FrameBatch, FrameState, QueueState, Source
+from tallymq.txn.model.types import SHARED_EXPIRY_VERSION, Batch, Identity, Participant, Reference, Request, Struct
 
 DEADLINE_AHEAD_MS_MAX = 15 * 60 * 1000
 """A frame is remembered until its deadline, so this bounds how long a client can make the shard remember it."""
@@ -59,6 +59,7 @@ def _remember_longer(draft: Draft, stored: FrameState, frame: Publish | Prepare)
     deadline_ms = min(identity.deadline_ms, draft.stamped_ms + DEADLINE_AHEAD_MS_MAX)
     if deadline_ms <= stored.deadline_ms:
         return stored
+    shared_expiry.remove(draft, keys.frame_key(identity.instance, identity.sequence), stored)
     stored = replace(stored, deadline_ms=deadline_ms)
     _store(draft, identity.instance, identity.sequence, stored)
     return stored
@@ -98,12 +99,31 @@ def forget(draft: Draft, instance: int, sequence: int) -> None:
             draft.put_timer(kept_until_ms + 1, keys.Timer.FRAME, keys.half_part(instance, sequence))
 
 
+def forget_listed(draft: Draft, timer_key: bytes) -> int:
+    """Fire the timer that the frames of an entry share, and return how much of an Expire's limit it used."""
+    listed = draft.get(timer_key, ExpiringFrames)
+    if listed is None:
+        # An earlier timer of this Expire has deleted the last record of the list.
+        return 1
+    draft.delete(timer_key)
+    due_ms, _, index = keys.timer_parts(timer_key)
+    if draft.stamped_ms >= jumps.postponed_ms(draft, due_ms, keys.number_at(index, 0)):
+        for key in listed.frame_keys:
+            draft.delete(key)
+        return shared_expiry.weight(listed)
+    # The time has jumped since the entry, so each record is kept for as long as its own deadline requires.
+    for key in listed.frame_keys:
+        forget(draft, *keys.half_name(key))
+    return len(listed.frame_keys)
+
+
 def _kept_until_ms(draft: Draft, state: FrameState) -> int:
     """Return a frame's deadline, plus the jumps of the shard's time since the frame was stored."""
     return jumps.postponed_ms(draft, state.deadline_ms, state.batches[0].source.reference.index)
 
 
 def _delete(draft: Draft, key: bytes, state: FrameState) -> None:
+    shared_expiry.remove(draft, key, state)
     draft.delete(key)
     if state.request_id or state.record_request_ids:
         usage.requests_changed(draft, state, sign=-1)
@@ -121,9 +141,10 @@ def keep_for_request(draft: Draft, identity: Identity, request: Request, record_
     """
     instance = identity.instance
     sequence = identity.sequence
-    state = draft.get(keys.frame_key(instance, sequence), FrameState)
+    key = keys.frame_key(instance, sequence)
+    state = draft.get(key, FrameState)
     assert state is not None, "the frame was just stored"
-    if state.halves_left == 0:
+    if state.halves_left == 0 and not shared_expiry.remove(draft, key, state):
         draft.delete(keys.timer_key(state.deadline_ms + 1, keys.Timer.FRAME, keys.half_part(instance, sequence)))
     deadline_ms = max(state.deadline_ms, draft.stamped_ms + request.window_ms)
     request_id = "" if record_ids else request.id
@@ -228,7 +249,13 @@ def remember(draft: Draft, frame: Publish | Prepare, batches: list[FrameBatch]) 
         halves_left=len(batches) if prepared else 0,
         cross_shard_crc32=cross_shard_crc32(frame),
     )
-    _store(draft, identity.instance, identity.sequence, state)
+    # Stored data: older entries set a timer for each frame.
+    if prepared or not batches or draft.machine_version() < SHARED_EXPIRY_VERSION:
+        _store(draft, identity.instance, identity.sequence, state)
+    else:
+        key = keys.frame_key(identity.instance, identity.sequence)
+        draft.put(key, state)
+        shared_expiry.add(draft, key, identity.deadline_ms)
     return state
 
 

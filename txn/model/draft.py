@@ -246,6 +246,10 @@ class Draft:
     def put_timer(self, due_ms: int, timer: keys.Timer, rest: bytes) -> None:
         """Set a timer that Expire fires at `due_ms`; `rest` identifies its target."""
         self.put(keys.timer_key(due_ms, timer, rest), MARK)
+        self.timer_set(due_ms)
+
+    def timer_set(self, due_ms: int) -> None:
+        """Note that a timer was set for `due_ms`."""
         self._timer_ms = min(self._timer_ms or due_ms, due_ms)
 
     def effects(self) -> tuple[Effect, ...]:

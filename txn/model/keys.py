@@ -153,6 +153,7 @@ class Timer(IntEnum):
     POSTPONED = 10
     RESCHEDULE = 11
     FORGET_PURGED_IDS = 12
+    ENTRY_FRAMES = 13
 
 
 def end_of(prefix: bytes) -> bytes:

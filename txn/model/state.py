@@ -449,6 +449,12 @@ class FrameBatch(Struct, frozen=True):
     moved_to: int | None = None
 
 
+class ExpiringFrames(Struct, frozen=True):
+    """The value of an ENTRY_FRAMES timer. The `Mark` of any other timer decodes as an empty list."""
+
+    frame_keys: tuple[bytes, ...] = ()
+
+
 class FrameState(Struct, frozen=True):
     """The deduplication record of a frame. `halves_left` counts its unexpired half batches (0 for a publish).
 

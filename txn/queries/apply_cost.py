@@ -15,7 +15,7 @@ from typing import Any
 from tallymq.txn.consumption import key_lock, skipping
 from tallymq.txn.consumption.group import on_topic, present
 from tallymq.txn.consumption.lease import KEY_RECORDS_MAX, RECORDS_MAX
-from tallymq.txn.messages import coordinator, delayed_index, transaction
+from tallymq.txn.messages import coordinator, delayed_index, shared_expiry, transaction
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import (
     Acknowledge,
@@ -67,6 +67,7 @@ from tallymq.txn.model.state import (
     CursorState,
     DecisionState,
     DelayedState,
+    ExpiringFrames,
     GroupState,
     HalfState,
     InFlightRange,
@@ -202,6 +203,9 @@ def _of_timer(draft: Draft, key: bytes, limit: int) -> tuple[int, int]:
     if timer == keys.Timer.HALF:
         forgotten = _forgotten(draft, rest, limit)
         return forgotten, forgotten
+    if timer == keys.Timer.ENTRY_FRAMES:
+        weight = shared_expiry.weight(draft.get(key, ExpiringFrames) or ExpiringFrames())
+        return weight, weight
     if timer == keys.Timer.DELAYED:
         delayed = draft.get(keys.delayed_key(rest[keys.QUEUE_ID], due_ms, *keys.half_name(rest)), DelayedState)
         return 1, 1 if delayed is None else 1 + len(delayed.key_hashes) // keys.NUMBER_BYTES

@@ -6,12 +6,15 @@ timers share an entry. Otherwise a lone caller would cause a second entry for ea
 Such timers wait for up to a second, or until 64 are due. Leases, retries and delayed messages never wait.
 """
 
+from tallymq.txn.messages import shared_expiry
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.state import Mark
+from tallymq.txn.model.state import ExpiringFrames
 from tallymq.txn.model.types import View
 
-CLEANUP_TIMERS = frozenset((keys.Timer.HALF, keys.Timer.FRAME, keys.Timer.FENCE, keys.Timer.FORGET_DELAYED_IDS))
+CLEANUP_TIMERS = frozenset(
+    (keys.Timer.HALF, keys.Timer.FRAME, keys.Timer.ENTRY_FRAMES, keys.Timer.FENCE, keys.Timer.FORGET_DELAYED_IDS)
+)
 CLEANUP_DELAY_MS_MAX = 1_000
 CLEANUP_BATCH = 64
 """This many cleanup timers fire without further delay. Callers wait while an entry is applied, so it must be short."""
@@ -24,8 +27,10 @@ def next_expire_ms(view: View, first_ms: int) -> int:
     """
     latest_ms = first_ms + CLEANUP_DELAY_MS_MAX
     draft, end = reading(view), keys.due_before(keys.TIMERS, latest_ms)
-    for count, (key, _) in enumerate(draft.range(keys.TIMERS, end, CLEANUP_BATCH, Mark), start=1):
+    count = 0
+    for key, listed in draft.range(keys.TIMERS, end, CLEANUP_BATCH, ExpiringFrames):
+        count += shared_expiry.weight(listed)
         due_ms, timer, _rest = keys.timer_parts(key)
-        if timer not in CLEANUP_TIMERS or count == CLEANUP_BATCH:
+        if timer not in CLEANUP_TIMERS or count >= CLEANUP_BATCH:
             return due_ms
     return latest_ms
