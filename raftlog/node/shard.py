@@ -39,8 +39,9 @@ from tallymq.raftlog.settings import METADATA_SHARD, PAYLOAD_BYTES_MAX
 from tallymq.raftlog.transport.codec import encode_entry
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.txn.model.commands import Command, StepTime
+from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Result
-from tallymq.txn.model.types import Batch, Reference, View
+from tallymq.txn.model.types import PACKED_ENTRIES_VERSION, Batch, Reference, View
 from tallymq.txn.queries.apply_cost import estimate_cost
 
 GROUP_COMMIT_BYTES_MAX = 4 * 1024 * 1024
@@ -180,6 +181,8 @@ class ShardHandle:
         self._appended: dict[int, list[Proposal[Caller]]] = {}
         self._entries = 0
         self._pauses = 0
+        self._may_pack = False
+        """Whether every member is known to read entries of format 2. That never ends."""
         self._piggyback_timer: asyncio.TimerHandle | None = None
 
     @property
@@ -502,8 +505,10 @@ class ShardHandle:
         joined = [part for each in proposals for part in each.parts or ((each.command, each.bodies),)]
         if self.clock.unrecorded is not None:
             joined.insert(0, (self.clock.unrecorded, ()))
+        if not self._may_pack:
+            self._may_pack = reading(self.view).machine_version() >= PACKED_ENTRIES_VERSION
         # Join once here; the log and the followers' messages then share these bytes.
-        payload = b"".join(encode_entry(self._stamps.next_ms(), joined))
+        payload = b"".join(encode_entry(self._stamps.next_ms(), joined, may_pack=self._may_pack))
         if len(payload) > PAYLOAD_BYTES_MAX:
             # An entry larger than a peer frame could never be replicated and would block all later entries.
             raise ValueError(f"its entry would have {len(payload)} bytes; the limit is {PAYLOAD_BYTES_MAX}")

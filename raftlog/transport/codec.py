@@ -1,6 +1,7 @@
 """Encodes Raft messages (`raft.messages`) and log entries (`txn.model.commands.Entry`).
 
-Both use the layout `header length (u32, little-endian) | protobuf header | raw bytes`.
+Both use the layout `header length (u32, little-endian) | protobuf header | raw bytes`. In an entry of format 2, the
+header has no commands, and the raw bytes begin with `length (u32) | packed commands` (see `packed_commands`).
 
 - Input from a peer or a disk is parsed strictly. Anything unexpected raises DecodeError.
 - An entry from a newer version raises UnknownEntry, which stops the shard. It is never skipped.
@@ -30,12 +31,15 @@ from tallymq.raftlog.raft.messages import (
     VoteReply,
 )
 from tallymq.raftlog.settings import FRAME_BYTES_MAX
+from tallymq.raftlog.transport import packed_commands
 from tallymq.txn.model import commands
-from tallymq.txn.model.types import STATE_MACHINE_VERSION
+from tallymq.txn.model.types import PACKED_ENTRIES_VERSION, STATE_MACHINE_VERSION
 from tallymq.txn.model.versions import machine_version
 
 FORMAT_VERSION = 1
-"""Format version written into every message and entry. Higher versions are rejected."""
+"""The format of every message, and of an entry whose commands are in its header."""
+PACKED_FORMAT_VERSION = 2
+"""The format of an entry with packed commands. Higher formats are rejected."""
 
 HEADER_BYTES_MAX = 8 << 20
 """Maximum size of an entry's header. Larger than any single command that a client may send."""
@@ -344,12 +348,37 @@ _KIND_OF: dict[type[msgspec.Struct], str] = {struct: _kind(struct) for struct in
 _PLAN_OF: dict[str, _Plan] = {kind: _plan(struct) for struct, kind in _KIND_OF.items()}
 
 
-def encode_entry(stamped_ms: int, joined: Sequence[tuple[commands.Command, Sequence[Payload]]]) -> list[Payload]:
-    """Return the buffers of an entry's payload: the header, with each batch's offset filled in, then the bodies.
+_Parts = Sequence[tuple[commands.Command, Sequence[Payload]]]
 
-    `joined` pairs each command with one body per batch, in order. Raises ValueError if they do not match or the header
-    is too large.
+
+def encode_entry(stamped_ms: int, joined: _Parts, *, may_pack: bool = False) -> list[Payload]:
+    """Return the buffers of an entry's payload: the header with the commands, then the bodies.
+
+    `joined` pairs each command with one body per batch, in order. `may_pack` says that every member reads format 2.
+    Raises ValueError if the bodies do not match or the header is too large.
     """
+    return (may_pack and _encode_packed(stamped_ms, joined)) or _encode_protobuf(stamped_ms, joined)
+
+
+def _encode_packed(stamped_ms: int, joined: _Parts) -> list[Payload] | None:
+    """Encode an entry of format 2. Return None if its commands do not fit, so that format 1 takes or rejects them."""
+    all_commands = [command for command, _ in joined]
+    packed = packed_commands.pack(all_commands)
+    if packed is None or len(packed) > HEADER_BYTES_MAX:
+        return None
+    bodies: list[Payload] = []
+    for command, command_bodies in joined:
+        if [batch.length for batch in getattr(command, "batches", ())] != [len(body) for body in command_bodies]:
+            raise ValueError("the bodies do not match the command's batches")
+        bodies += command_bodies
+    version = machine_version(all_commands, at_least=PACKED_ENTRIES_VERSION)
+    header = replicated_pb2.Entry(format_version=PACKED_FORMAT_VERSION, machine_version=version, stamped_ms=stamped_ms)
+    header_bytes = header.SerializeToString()
+    return [LENGTH.pack(len(header_bytes)) + header_bytes + LENGTH.pack(len(packed)) + packed, *bodies]
+
+
+def _encode_protobuf(stamped_ms: int, joined: _Parts) -> list[Payload]:
+    """Encode an entry of format 1, with each batch's offset filled in."""
     version = machine_version(command for command, _ in joined)
     header = replicated_pb2.Entry(format_version=FORMAT_VERSION, machine_version=version, stamped_ms=stamped_ms)
     bodies: list[Payload] = []
@@ -380,16 +409,38 @@ def encode_entry(stamped_ms: int, joined: Sequence[tuple[commands.Command, Seque
 def decode_entry(index: int, payload: Payload) -> commands.Entry:
     """Decode the entry at `index` without reading its bodies. Raises DecodeError or UnknownEntry."""
     whole = memoryview(payload)
-    header, _ = _split(whole, replicated_pb2.Entry)
-    if header.format_version > FORMAT_VERSION or header.machine_version > STATE_MACHINE_VERSION:
+    header, rest = _split(whole, replicated_pb2.Entry)
+    if header.format_version > PACKED_FORMAT_VERSION or header.machine_version > STATE_MACHINE_VERSION:
         raise UnknownEntry(
             f"entry {index} has format {header.format_version} and state machine version {header.machine_version}, "
-            f"this node supports {FORMAT_VERSION} and {STATE_MACHINE_VERSION}; "
+            f"this node supports {PACKED_FORMAT_VERSION} and {STATE_MACHINE_VERSION}; "
             "install the version that the other nodes run"
         )
+    if header.format_version == PACKED_FORMAT_VERSION:
+        return commands.Entry(index, header.stamped_ms, _unpack_commands(index, rest, len(whole)))
     return commands.Entry(
         index, header.stamped_ms, tuple([_command(index, packed, len(whole)) for packed in header.commands])
     )
+
+
+def _unpack_commands(index: int, rest: memoryview, payload_bytes: int) -> tuple[commands.Command, ...]:
+    """Return the packed commands at the start of `rest`, with each batch's offset filled in."""
+    try:
+        (length,) = LENGTH.unpack_from(rest)
+        unpacked = packed_commands.unpack(rest[LENGTH.size : LENGTH.size + min(length, HEADER_BYTES_MAX)])
+    except (struct.error, ValueError, RecursionError) as error:
+        raise DecodeError(f"entry {index} has malformed commands") from error
+    start = payload_bytes - len(rest) + LENGTH.size + length
+    for command in unpacked:
+        for batch in getattr(command, "batches", ()):
+            if batch.length < 0:
+                raise DecodeError(f"entry {index} has a batch outside its own bytes")
+            # The batch was just decoded, so nothing else sees it change.
+            msgspec.structs.force_setattr(batch, "start", start)
+            start += batch.length
+    if start > payload_bytes:
+        raise DecodeError(f"entry {index} has a batch outside its own bytes")
+    return unpacked
 
 
 def _command(index: int, packed: replicated_pb2.Command, payload_bytes: int) -> commands.Command:

@@ -140,7 +140,9 @@ def entry_seeds() -> list[bytes]:
         [(publish, (b"abcdef", b"ghi"))],
         [(prepare, (b"abcdef",)), (decide, ()), (lease, ()), (commands.Barrier(), ())],
     ]
-    return [b"".join(bytes(piece) for piece in codec.encode_entry(1_700_000_000_000, one)) for one in joined]
+    entries = [codec.encode_entry(1_700_000_000_000, one) for one in joined]
+    entries.append(codec.encode_entry(1_700_000_000_000, [*joined[0], *joined[1][:3]], may_pack=True))
+    return [b"".join(pieces) for pieces in entries]
 
 
 def read_hello(data: bytes) -> None:

@@ -38,6 +38,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   whether its retention is explicit, and a mirror's copy whether it was published outside a transaction.
   A reapplied message stays a repair when it is redriven, and a redriven message stores where it first stood.
 - 21: finished messages can be appended again in a new replay epoch, and overtaken ones are left out.
+  An entry may have format 2, with packed commands.
   A queue counts its redriven copies.
   A group stores the databases whose consumers must wait.
   A queue remembers what its former groups had read.
@@ -66,6 +67,7 @@ REAPPLY_MARKS_VERSION = 20
 REDRIVE_DISTANCES_VERSION = 20
 CREATION_TIMES_VERSION = 20
 UNREAD_VERSION = 20
+PACKED_ENTRIES_VERSION = 21
 REDELIVERY_CHECKS_VERSION = 21
 REDRIVE_COUNTS_VERSION = 21
 DATABASE_EXCLUSIONS_VERSION = 21

@@ -189,9 +189,9 @@ TABLE = (
 )
 
 
-def machine_version(joined: Iterable[c.Command]) -> int:
-    """Return the lowest state machine version that can apply all of these commands."""
-    needed = 1
+def machine_version(joined: Iterable[c.Command], at_least: int = 1) -> int:
+    """Return the lowest state machine version, from `at_least` on, that can apply all of these commands."""
+    needed = at_least
     for command in joined:
         needed = max(needed, _COMMAND_VERSIONS[type(command)])
         for version, applies_to in _CONDITIONS[type(command)]:

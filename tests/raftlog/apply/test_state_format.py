@@ -97,7 +97,7 @@ def test_the_previous_version_stops_at_an_entry_that_allows_a_sixth_node(
     monkeypatch.setattr(codec, "STATE_MACHINE_VERSION", 8)
     store, replica = of_five()
     before = store.pairs()
-    with pytest.raises(UnknownEntry, match="version 9, this node supports 1 and 8; install the version that the other"):
+    with pytest.raises(UnknownEntry, match="version 9, this node supports 2 and 8; install the version that the other"):
         replica.apply(6, 1, entry(SIXTH))
     assert (store.pairs(), replica.applied_index) == (before, 5)
 
@@ -136,7 +136,7 @@ def test_the_previous_version_stops_at_a_dead_letter_deletion_and_can_read_its_s
     drop = entry(DropDeadLetters("g", "pay", 1, 0, NOW_MS, 10))
     with monkeypatch.context() as before:
         before.setattr(codec, "STATE_MACHINE_VERSION", 9)
-        with pytest.raises(UnknownEntry, match="version 10, this node supports 1 and 9; install the version that"):
+        with pytest.raises(UnknownEntry, match="version 10, this node supports 2 and 9; install the version that"):
             replica.apply(6, 1, drop)
     assert replica.apply(6, 1, drop) == (DeadLettersDropped(1, 0, complete=True),)
     assert state_format.format_of(store) == 7

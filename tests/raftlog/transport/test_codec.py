@@ -362,7 +362,7 @@ def test_bodies_that_are_not_the_commands_own_are_refused() -> None:
 @pytest.mark.parametrize(
     "header",
     [
-        replicated_pb2.Entry(format_version=2, machine_version=STATE_MACHINE_VERSION),
+        replicated_pb2.Entry(format_version=3, machine_version=STATE_MACHINE_VERSION),
         replicated_pb2.Entry(format_version=1, machine_version=STATE_MACHINE_VERSION + 1),
         replicated_pb2.Entry(
             format_version=1, machine_version=STATE_MACHINE_VERSION, commands=[replicated_pb2.Command()]
