@@ -162,10 +162,12 @@ class HotNode:
         self.parts.data.checks.shards.start()
         self.parts.shards.timers.start()
         self.parts.shards.reconcile.start()
+        self.parts.shards.versions.alarm.start()
 
     def close(self) -> None:
         if self.parts is not None:
             for each in (
+                self.parts.shards.versions.alarm,
                 self.parts.shards.reconcile,
                 self.parts.shards.timers,
                 self.parts.data.checks.shards,
