@@ -26,8 +26,11 @@ BURSTS_PER_S = 10
 IN_FLIGHT_MAX = 400
 TIMEOUT_S = 8.0
 REPEATS_MAX = 3
-CLIENTS = 4
+CLIENTS = 8
 """Each has its own streams, like the workers of one service, so that the leaders join their frames."""
+MIXED_EVERY = 4
+"""One burst in so many has all kinds of work and all queues. Each of the others has one kind of work for one queue,
+because a leader joins only such frames, and only if at least three of them arrive together."""
 
 OTHER = {Decision.COMMITTED: Decision.ROLLED_BACK, Decision.ROLLED_BACK: Decision.COMMITTED}
 
@@ -75,6 +78,11 @@ class Producer:
         """The client for the latest message."""
         return self.clients[self.sequence % CLIENTS]
 
+    @property
+    def is_burst_mixed(self) -> bool:
+        """Whether each operation of the latest burst has its own kind and key."""
+        return self.bursts % MIXED_EVERY == 0
+
     async def asked(self, half: HalfMessage) -> Answer:
         """Answer a transaction check. The client cannot know whether the answer took effect."""
         message_id, at = id_of(half.body), now_us()
@@ -88,8 +96,7 @@ class Producer:
         self.sequence += 1
         message_id = f"{self.options.name}-{self.sequence}"
         body = make_body(message_id)
-        # Every other burst goes to one queue, because only the frames for one queue are joined.
-        key = f"burst-{self.bursts}" if self.bursts % 2 else message_id
+        key = message_id if self.is_burst_mixed else f"burst-{self.bursts}"
         queue = queue_of_key(key.encode(), self.options.queues)
         return body, key, Message(message_id, digest(body), self.options.topic, queue)
 
@@ -171,8 +178,9 @@ class Producer:
             while not orders.stopped.is_set():
                 self.bursts += 1
                 debt += self.options.rate / BURSTS_PER_S
+                common = self.steps.work()
                 for _ in range(min(int(debt), IN_FLIGHT_MAX - len(self.tasks))):
-                    self.begin(works[self.steps.work()]())
+                    self.begin(works[self.steps.work() if self.is_burst_mixed else common]())
                 debt -= int(debt)
                 due = max(due + 1 / BURSTS_PER_S, loop.time())
                 await asyncio.sleep(due - loop.time())
