@@ -45,6 +45,9 @@ QUIET_S = 0.003
 """Close the batch if no proposal arrives within this interval."""
 WAIT_S_MAX = 0.02
 ENOUGH_BYTES = 64 << 10
+SMALL_PROPOSAL_BYTES = 2 << 10
+SMALL_ENOUGH_BYTES = 256 << 10
+"""Replaces `ENOUGH_BYTES` if the proposals are small on average. Larger ones gain more from overlapping commits."""
 MANY_PROPOSALS = 6
 """A wait that gathers so many proposals is useful."""
 WORKED_SHARE = 0.5
@@ -60,7 +63,7 @@ class Linger:
 
     A group commit has a fixed cost on every node. With spare CPU a batch starts at once. On a busy node, that cost
     delays requests that have not been read yet, so the batch stays open while proposals keep arriving, until it is
-    `WAIT_S_MAX` old or holds `ENOUGH_BYTES`.
+    `WAIT_S_MAX` old or holds enough bytes.
 
     A few callers can keep a node busy too. They all wait for this very batch, so no further proposal can come. Waits
     therefore back off while they are useless. They never cease, because batches that start at once are small even with
@@ -97,10 +100,11 @@ class Linger:
         if callers != self._callers:
             self._callers, self._last_s = callers, now_s
         left_s = min(self._last_s + QUIET_S, self._first_s + WAIT_S_MAX) - now_s
-        if callers and size_bytes < ENOUGH_BYTES and left_s > CLOCK_S:
+        enough_bytes = SMALL_ENOUGH_BYTES if size_bytes <= callers * SMALL_PROPOSAL_BYTES else ENOUGH_BYTES
+        if callers and size_bytes < enough_bytes and left_s > CLOCK_S:
             return left_s
         self._callers = 0
-        if callers and size_bytes < ENOUGH_BYTES:
+        if callers and size_bytes < enough_bytes:
             has_worked = self._worked_s() - self._first_worked_s >= WORKED_SHARE * (now_s - self._first_s)
             is_useful = callers >= MANY_PROPOSALS or has_worked
             self._skips = 0 if is_useful else min(2 * self._skips + 1, SKIPS_MAX)

@@ -10,6 +10,7 @@ from tallymq.raftlog.node.group_commit import (
     MANY_PROPOSALS,
     QUIET_S,
     SKIPS_MAX,
+    SMALL_ENOUGH_BYTES,
     WAIT_S_MAX,
     Linger,
 )
@@ -45,6 +46,11 @@ def test_lingering_is_bounded_under_continuous_proposals() -> None:
 
 def test_a_large_proposal_does_not_linger() -> None:
     assert Linger(idle).wait_s(1, ENOUGH_BYTES, 5.0) == 0
+
+
+def test_many_small_proposals_fill_a_larger_batch() -> None:
+    assert Linger(idle).wait_s(50, ENOUGH_BYTES, 5.0) > 0
+    assert Linger(idle).wait_s(500, SMALL_ENOUGH_BYTES, 5.0) == 0
 
 
 def test_each_group_commit_has_its_own_linger_time() -> None:
