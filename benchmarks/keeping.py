@@ -6,6 +6,7 @@ Rounds with and without the option take turns. Each drains a backlog into three 
 import argparse
 import contextlib
 import functools
+import os
 import statistics
 import time
 from collections.abc import Iterator
@@ -58,6 +59,9 @@ def backlog(dialect: str, group: str, count: int) -> Plain:
     for chunk in batched(messages(count), ROWS_MAX, strict=False):
         yield from outbox.defer_many(dialect, group, chunk)
     yield Statement("COMMIT")
+    if dialect == "postgresql":
+        # Otherwise a round would scan the dead rows of however many rounds have run since the last autovacuum.
+        yield Statement("VACUUM ANALYZE tallymq_outbox")
 
 
 def drain(cluster: Cluster, db: Db, count: int, keep_sent: str | None) -> float:
@@ -74,7 +78,7 @@ def drain(cluster: Cluster, db: Db, count: int, keep_sent: str | None) -> float:
         tally.start()
         first = wait_for("the first shipment", stored, WAIT_S, pause_s=0.02)
         began = time.monotonic()
-        wait_for("the last shipment", lambda: stored() >= count, WAIT_S, pause_s=0.05)
+        wait_for("the last shipment", lambda: stored() >= count, WAIT_S, pause_s=0.02)
         return (count - first) / (time.monotonic() - began)
 
 
@@ -85,7 +89,8 @@ def copy_kept(db: Db, since_ms: int, copies: int, age_ms: int) -> None:
         db.do(
             "INSERT INTO tallymq_sent (producer_group, topic, visible_ms, sent_ms, first_id, size_bytes, messages) "
             f"SELECT producer_group, topic, visible_ms - {earlier_ms}, sent_ms - {earlier_ms}, first_id, size_bytes, "
-            f"messages FROM tallymq_sent WHERE sent_ms >= {since_ms}"
+            "messages FROM tallymq_sent "
+            f"WHERE producer_group = 'keeping' AND topic = '{TOPIC}' AND visible_ms >= {since_ms}"
         )
 
 
@@ -93,24 +98,29 @@ def measure(cluster: Cluster, db: Db, options: argparse.Namespace) -> None:
     began_ms = now_ms()
     drain(cluster, db, options.rows, "2d")
     copy_kept(db, began_ms, options.kept // options.rows, DAY_MS // 2)
+    os.sync()
     rates: dict[str, list[float]] = {"without": [], "keeping": [], "keeping and pruning": []}
-    for _ in range(options.rounds):
-        rates["without"].append(drain(cluster, db, options.rows, None))
-        began_ms = now_ms()
-        rates["keeping"].append(drain(cluster, db, options.rows, "2d"))
-        # In a steady state, as many rows expire as are shipped.
-        copy_kept(db, began_ms, 1, 3 * DAY_MS)
-        rates["keeping and pruning"].append(drain(cluster, db, options.rows, "2d"))
+    names = list(rates)
+    for turn in range(options.rounds):
+        first = turn % len(names)
+        for name in names[first:] + names[:first]:
+            if name == "keeping and pruning":
+                # In a steady state, as many rows expire as are shipped.
+                copy_kept(db, began_ms, 1, 3 * DAY_MS)
+            if name != "without":
+                began_ms = now_ms()
+            rates[name].append(drain(cluster, db, options.rows, None if name == "without" else "2d"))
     for name, found in rates.items():
-        share = statistics.median(rate / plain for rate, plain in zip(found, rates["without"], strict=True))
-        print(f"| {db.dialect} | {name} | {statistics.median(found):,.0f} | {share:.2f} |", flush=True)
+        shares = [rate / plain for rate, plain in zip(found, rates["without"], strict=True)]
+        share = f"{statistics.median(shares):.2f} ({min(shares):.2f} to {max(shares):.2f})"
+        print(f"| {db.dialect} | {name} | {statistics.median(found):,.0f} | {share} |", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=200_000, help="the backlog of a round")
     parser.add_argument("--kept", type=int, default=0, help="how many messages are kept before the rounds")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=6)
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--databases", nargs="+", choices=DATABASES, default=DATABASES)
     options = parser.parse_args()
