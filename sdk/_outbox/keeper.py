@@ -70,6 +70,8 @@ class Keeper:
         """Whether the next step looks. While the group has no row, only the start and an acquisition cause a look."""
         self._served = NOWHERE
         """The last history under which this shipper could ship."""
+        self._served_resend_ms = 0
+        """The `resend_ms` of the group's row at that time."""
         self._routed_epoch = 0
         """The epoch in the client's routes when the cluster was last asked. Routes never go back to an earlier one."""
         self._oldest: tuple[object, float] = (None, 0.0)
@@ -123,6 +125,7 @@ class Keeper:
                 await self._settle_doubt()
         if self._standing is Standing.CURRENT and (known := self._kept) is not None:
             self._served = known.history
+            self._served_resend_ms = known.resend_ms
             await self._left_behind.check()
         return self._standing is Standing.CURRENT
 
@@ -254,7 +257,9 @@ class Keeper:
         self._routed_epoch = routed_epoch
         target = _history_of(reply)
         is_here = (known.history, known.next_history) == (target, NOWHERE)
-        if not is_here and target == self._served and target != known.next_history:
+        # A process that takes the group away begins a resend. A restore of the database only makes the row older.
+        is_row_restored = known.history == NOWHERE or known.resend_ms < self._served_resend_ms
+        if not is_here and target == self._served and target != known.next_history and not is_row_restored:
             self._oldest = (None, 0.0)
             self._standing = Standing.LEFT
         else:

@@ -296,3 +296,20 @@ def test_a_declared_topic_that_is_newer_than_the_backup_gets_its_rows(cluster, d
         wait_for_resend(db, "tests", 1)
     with Seen(cluster, "newer") as seen:
         assert seen.wait(3) == [0, 1, 2]
+
+
+@pytest.mark.long
+def test_a_running_shipper_goes_on_if_its_database_returns_to_before_a_resend(cluster, db, backups, caplog):
+    with (
+        sender(cluster, db) as tally,
+        contextlib.closing(sqlite3.connect(db.url.removeprefix("sqlite:///"), timeout=WAIT_S)) as primary,
+        contextlib.closing(sqlite3.connect(":memory:")) as replica,
+    ):
+        tally.admin.create_backup(backups)
+        send(tally, db, [0])
+        primary.backup(replica)
+        restore(cluster, backups)
+        send(tally, db, [1])
+        replica.backup(primary)
+        bodies_after(tally, cluster, db, 2)
+    assert "another cluster" not in caplog.text
