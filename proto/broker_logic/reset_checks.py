@@ -147,7 +147,7 @@ def _check_second_copies(request: ResetRequest, topic: TopicInfo, plans: Sequenc
             f"found {len(first_copies_ms):,}",
             message="The reset would apply second copies of messages from before its position. Nothing changed.",
             hint=f"Begin at {time_text(min(first_copies_ms))} on all queues, so that an inbox knows the copies again. "
-            + _COPIES_HINT,
+            f"If the handler adds something, first undo its rows from that time on. {_COPIES_HINT}",
         )
 
 
@@ -169,6 +169,7 @@ def _check_unhandled(request: ResetRequest, topic: TopicInfo, plans: Sequence[Qu
         if is_overtaken:
             raise Refused(
                 Error.OUT_OF_RANGE,
+                f"as for the key of message {message.message_id.hex()}",
                 message="An inbox may apply dead letters, or skipped or filtered messages, after later messages of "
                 "their keys. Nothing changed.",
                 hint=_UNHANDLED_HINT,

@@ -26,7 +26,7 @@ RECORDED = frozenset(
         *("url", "checks", "concurrency", "timeout_ms", "overlap_ms", "start_at_latest", "start_at_ms"),
         *("until_time_ms", "message_id", "transaction_id", "commit", "token_lifetime_ms"),
         *("client_address", "peer_address", "version", "changes", "grants", "mode", "administrator", "id", "key_id"),
-        *("expires_ms", "kind", "skip_held", "include_overtaken", "beside", "ignore_case"),
+        *("expires_ms", "kind", "skip_held", "include_overtaken", "include_second_copies", "beside", "ignore_case"),
         *("delayed", "since_time_ms", "before_time_ms", "first_offset", "end_offset", "like", "until_offset"),
         "more_message_ids",
         "database",
