@@ -31,8 +31,9 @@ class Resetter(AdminClient):
                 reapply=chance.random() < 0.5,
                 request_id=str(number),
             )
-            # The simulated consumers have no inbox.
+            # The simulated consumers have no inbox, and the simulated batches are not records that a check could read.
             request.include_overtaken = not request.reapply
+            request.include_second_copies = request.reapply
             if chance.random() < 0.3:
                 request.queue = chance.randrange(2 * self.world.shape.shards)
             if request.to == pb.RESET_TO_TIME:
