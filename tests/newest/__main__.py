@@ -16,8 +16,9 @@ from tests.support.toolchains import exclusive, run
 PROGRAMS = ("mysql-server", "postgresql", "python")
 EXTRAS = "aiomysql,aiosqlite,asyncpg,celery,django-tasks,mysqlclient,otel,psycopg,psycopg2,pymysql,sqlalchemy"
 TEST_TOOLS = (
-    "fastapi", "Flask-SQLAlchemy", "grpcio-status", "httpx2", "hypothesis", "opentelemetry-sdk", "psutil",
-    "psycopg-pool", "pytest", "pytest-asyncio", "pytest-xdist", "sqlmodel", "structlog",
+    "fastapi", "Flask-SQLAlchemy", "grpcio-status", "httpx2", "hypothesis", "opentelemetry-sdk",
+    "prometheus-client", "psutil", "psycopg-pool", "pytest", "pytest-asyncio", "pytest-xdist", "sqlmodel",
+    "structlog",
 )  # fmt: skip
 INSTRUMENTED = ("asyncpg", "mysqlclient", "psycopg", "psycopg2", "pymysql", "sqlalchemy", "sqlite3")
 

@@ -20,6 +20,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
+from tests.support import newest
+
 SERVER = ("tallymq.service.__main__", "tallymq.service.server.node_program")
 CLI = ("tallymq.cli.program", "tallymq.cli.authority", "tallymq.client")
 NUMBER_BYTES = 12
@@ -119,7 +121,7 @@ def start(
     words = [str(word) for word in arguments]
     if not enabled:
         stdin, stdout, stderr = streams
-        command = [sys.executable, "-P", *words]
+        command = [newest.SERVER_PYTHON if modules == SERVER else sys.executable, "-P", *words]
         return subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, env=environment, cwd=folder)
     ours, theirs = socket.socketpair()
     with _starting_server:
