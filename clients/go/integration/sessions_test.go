@@ -3,6 +3,7 @@ package integration
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -43,7 +44,11 @@ func (d *database) replaceConnections(s *store) {
 
 func (d *database) waitForNoSession(query string) {
 	d.Helper()
-	eventually(d.T, "the end of all sessions", func() bool { return len(d.column(fmt.Sprintf(query, d.name))) == 0 })
+	eventually(d.T, "the end of all sessions", func() bool {
+		// MySQL cannot list its sessions while the statement of one, as of another test, has binary values.
+		var session string
+		return errors.Is(d.direct.QueryRow(fmt.Sprintf(query, d.name)).Scan(&session), sql.ErrNoRows)
+	})
 }
 
 const postgresSessions = "SELECT pid FROM pg_stat_activity WHERE application_name = '%s'"
