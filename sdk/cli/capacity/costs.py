@@ -7,22 +7,21 @@ factor to the user's nodes, so after a measurement on another machine, keep thei
 # A follower's time for each message, with 256 concurrent callers of the SDK. A leader takes twice as much. Larger
 # messages also make for more group commits, so it is not linear. `python -m benchmarks.capacity --fit` prints both.
 SIZES_BYTES = (64, 1024, 8192)
-MESSAGE_US = {"transactions": (20.5, 25.0, 94.0), "publish": (9.0, 13.5, 68.0)}
-DELIVERY_US = (20.0, 21.0, 32.0)
+MESSAGE_US = {"transactions": (15.6, 26.0, 93.6), "publish": (10.2, 12.6, 45.4)}
+DELIVERY_US = (26.3, 25.8, 42.9)
 
 # What a message adds for a follower if it shares no frame. It is a quarter of the rise in `server_cpu_us` from
-# `tallymq bench KIND --in-flight 256` to `--clients 128 --in-flight 128`, on three nodes with Intel Xeon cores.
-LONE_US = {"transactions": 330.0, "publish": 150.0}
+# `tallymq bench KIND --in-flight 256` to `--clients 128 --in-flight 128`, which `--fit` prints too.
+LONE_US = {"transactions": 280.0, "publish": 167.0}
 LONE_DELIVERY_US = LONE_US["transactions"]
 """An estimate: a lease and an acknowledgement are two commands too."""
 CLIENT_FRAMES_PER_S = 100
 """A client that sends more messages than this puts several into a frame, since a busy leader takes 10 ms to answer."""
 
 # The time for a row of 1 KiB while a relay drains a backlog, as a multiple of the three nodes' time for a plain publish
-# of that size. `python -m benchmarks.capacity --fit-outbox` prints both. These are the medians of five rounds on a busy
-# machine, which ranged from 0.8 to 1.5 and from 1.0 to 2.1.
-OUTBOX_NODES_RATIO = 1.0
-OUTBOX_SHIPPER_RATIO = 1.4
+# of that size. `python -m benchmarks.capacity --fit-outbox` prints both.
+OUTBOX_NODES_RATIO = 1.17
+OUTBOX_SHIPPER_RATIO = 2.15
 
 # The nodes' time in ms for a transaction with 1, 2 and 3 topics, by whether they are on one shard. Only the ratios are
 # used. From the Python SDK with 16 callers, and with one, as in `python -m benchmarks.transfers.topics`. Two topics on
