@@ -1,6 +1,7 @@
 // The sender or the receiver of benchmarks/transfers. Arguments: send or receive, NODES, TOPIC, DATABASE_URL, POOL_SIZE,
 // and a sender's MODE.
 // Each line of a sender's stdin is a Run of job.py, and is answered with the seconds that each transaction took.
+import { Console } from "node:console";
 import { createInterface } from "node:readline";
 import { Pool } from "pg";
 import { pgAdapter, Tally, type Topic } from "tallymq";
@@ -18,7 +19,9 @@ const ACCOUNTS = 10_000;
 const [role = "", nodes = "", name = "", connectionString, poolSize, sending] = process.argv.slice(2);
 const database = pgAdapter(new Pool({ connectionString, max: Number(poolSize), idleTimeoutMillis: 0 }));
 const mode = sending === "relay" ? "relay" : "half";
-const tally = new Tally({ service: `${name}-${role}`, nodes: nodes.split(","), database, mode });
+// The benchmark reads its replies from stdout.
+const logger = new Console(process.stderr);
+const tally = new Tally({ service: `${name}-${role}`, nodes: nodes.split(","), database, mode, logger });
 
 async function transfer(run: Run): Promise<void> {
   const payer = Math.floor(Math.random() * ACCOUNTS);
