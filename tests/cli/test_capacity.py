@@ -306,7 +306,7 @@ def test_many_clients_cost_more_until_their_rates_fill_frames(offline):
     shared, lone, busy = plan("700", "1"), plan("700", "128"), plan("700k", "128")
     assert lone["plan"]["cpu_us"] > 10 * shared["plan"]["cpu_us"]
     assert busy["plan"]["cpu_us"] < 1.5 * plan("700k", "1")["plan"]["cpu_us"]
-    assert lone["plan"]["shard_rate"] < 1_000 < shared["plan"]["shard_rate"]
+    assert 10 * lone["plan"]["shard_rate"] < shared["plan"]["shard_rate"]
     assert "--clients" in " ".join(shared["assumptions"])
     assert "128 client processes" in " ".join(lone["assumptions"])
 
