@@ -18,7 +18,6 @@ also miss topics without key order, whose keys the state machine never sees.
 """
 
 import struct
-from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -362,9 +361,9 @@ class _Consumption:
         not_handled = Overtaken.UNKNOWN if is_replayed else Overtaken.NO
         if is_dead:
             return not_handled
-        if entry.redrive is None and not self._is_mirrored and _is_in(cursor.skipped, offset):
+        if entry.redrive is None and not self._is_mirrored and unhandled.contains(cursor.skipped, offset):
             return Overtaken.NO
-        if _is_in(cursor.unhandled, offset):
+        if unhandled.contains(cursor.unhandled, offset):
             return Overtaken.UNKNOWN
         if entry.redrive is not None or not any(self._filter):
             return Overtaken.YES
@@ -374,11 +373,6 @@ class _Consumption:
             return Overtaken.YES
         # A consumer that does not state another's filter gets every message, and nothing records which did.
         return Overtaken.UNKNOWN if self._is_consumers_filter else not_handled
-
-
-def _is_in(ranges: unhandled.Ranges, offset: int) -> bool:
-    following = bisect_right(ranges, offset, key=lambda each: each[0])
-    return following > 0 and offset < ranges[following - 1][1]
 
 
 class _Scan:
@@ -481,7 +475,7 @@ class _Scan:
             offset = entry.first_offset + rank
             identity = source.instance, source.sequence, source.first_position + record
             overtakes = consumption.overtakes(entry, offset, record, is_dead=bool(dead >> rank & 1))
-            if identity in self._comes_after or _is_in(self._repaired.get(queue, ()), offset):
+            if identity in self._comes_after or unhandled.contains(self._repaired.get(queue, ()), offset):
                 # A copy that still waits is delivered first, and the inbox then skips the repair's copy.
                 self._comes_after[identity] = consumption.is_finished(offset)
             if entry.redrive is None:

@@ -167,7 +167,8 @@ class Scanner:
 
     def run(self, topic_id: int, time_ms: int, offsets_max: int | None = None) -> Iterator[None]:
         """Fill `scanned`, yielding after each step. The state may change between steps. Raises Refused."""
-        request, now = self._request, self.progress(topic_id)
+        request = self._request
+        now = self.progress(topic_id)
         queue, since_ms = now.queue, request.since_time_ms
         since = resets.offset_at(self._view(), request.topic, request.queue, since_ms) if since_ms else 0
         start = min(max(request.offset, queue.first_offset, since), queue.next_offset)

@@ -18,6 +18,7 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.overtaking import Replica
 from tallymq.proto.broker_logic.reconciliation import OFFSET_MAX, Scan, ScannedMessage, Scanner
 from tallymq.proto.broker_logic.resets import ResetRequest, time_text
+from tallymq.txn.consumption.unhandled import contains
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
 from tallymq.txn.model.state import CursorState
 from tallymq.txn.model.types import Struct
@@ -94,7 +95,7 @@ def _settled(message: ScannedMessage, cursor: CursorState) -> ScannedMessage:
     if message.offset < cursor.followed_until:
         # The group has finished it at another site, from which its inbox has come.
         return replace(message, fate=pb.MESSAGE_FATE_ACKNOWLEDGED)
-    if any(first <= message.offset < end for first, end in cursor.skipped):
+    if contains(cursor.skipped, message.offset):
         return replace(message, fate=pb.MESSAGE_FATE_DEAD_LETTER)
     return message
 

@@ -9,6 +9,7 @@ The ranges may differ between replicas, so no command's result may depend on the
 """
 
 import zlib
+from bisect import bisect_right
 from collections.abc import Iterable
 
 from msgspec.structs import replace
@@ -45,6 +46,12 @@ def under_filter(cursor: CursorState, group: GroupState) -> CursorState:
     if cursor.filter_id == current:
         return cursor
     return replace(cursor, filter_id=current, unhandled=added((), [(0, cursor.next_offset)]))
+
+
+def contains(ranges: Ranges, offset: int) -> bool:
+    """Return whether an offset lies in one of the ranges."""
+    following = bisect_right(ranges, offset, key=lambda each: each[0])
+    return following > 0 and offset < ranges[following - 1][1]
 
 
 def merged(ranges: Iterable[tuple[int, int]]) -> Ranges:

@@ -119,9 +119,9 @@ class Position:
             return DeliveryStage.PASSED, "the group's offset is past it; its consumers acknowledge no single messages"
         # A redriven message was delivered before, and a mirrored one perhaps at its own site.
         is_first = self._entry.redrive is None and not self._queue.mirrored
-        if is_first and self._is_in(cursor.skipped):
+        if is_first and unhandled.contains(cursor.skipped, self._offset):
             return DeliveryStage.SKIPPED, "the group started after it, or was reset past it"
-        if self._is_in(unhandled.under_filter(cursor, group).unhandled):
+        if unhandled.contains(unhandled.under_filter(cursor, group).unhandled, self._offset):
             causes = "its start, a reset, an earlier filter or the deletion of a dead letter"
             return DeliveryStage.PASSED, f"the group acknowledged it, or passed it by {causes}"
         if self._offset < cursor.followed_until:
@@ -139,9 +139,6 @@ class Position:
     def _passes_filter(self, group: GroupState) -> bool | None:
         tags, where = filter_on(group, self._topic)
         return self._entry.redrive is not None or not (tags or where) or self._matches(tags, where)
-
-    def _is_in(self, ranges: unhandled.Ranges) -> bool:
-        return any(first <= self._offset < end for first, end in ranges)
 
     def _holding[Spanning: (InFlightRange, DeadState)](self, found: Iterator[tuple[int, Spanning]]) -> Spanning | None:
         offset = self._offset
