@@ -31,6 +31,8 @@ INBOX_PRUNED = "inbox pruned"
 """Begins the reason of a dead letter that may have been applied already. A redrive takes it only if asked by name."""
 REPAIR_HELD = "repair held"
 """The same for a message whose handler would send something twice. The state machine knows this text too."""
+REJECTED_BEFORE = "rejected before"
+"""Begins the reason of a dead letter that is the second copy of another. Its own position says nothing of its order."""
 _NUMBER = re.compile(r"[0-9a-f]{32}")
 
 
@@ -58,10 +60,15 @@ def derived_id(topic: str, record: messaging_pb2.Record) -> str:
     return found[:32] if _NUMBER.match(found) and found == derived_value(found[:32], topic, record) else ""
 
 
-def first_copy_time_ms(topic: str, record: messaging_pb2.Record) -> int:
+def repair_time_ms(topic: str, record: messaging_pb2.Record) -> int:
     """Return the value of REPAIR_HEADER, or 0 if there is none, or only another message's header."""
     found = header_of(record, REPAIR_HEADER)[:18]
     return int(found) if found.isdecimal() and derived_id(topic, record) else 0
+
+
+def first_copy_time_ms(topic: str, record: messaging_pb2.Record) -> int:
+    """Return the time of a first copy if a repair or a resend has sent the record again, and otherwise 0."""
+    return repair_time_ms(topic, record) or record.first_copy_time_ms
 
 
 def outbox_id(topic: str, record: messaging_pb2.Record) -> str:

@@ -35,7 +35,7 @@ LEASE_RESULT_OK: LeaseResult
 LEASE_RESULT_LOST: LeaseResult
 
 class Record(_message.Message):
-    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes", "database", "database_server", "database_instance")
+    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes", "database", "database_server", "database_instance", "first_copy_time_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TAG_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
@@ -48,6 +48,7 @@ class Record(_message.Message):
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     DATABASE_SERVER_FIELD_NUMBER: _ClassVar[int]
     DATABASE_INSTANCE_FIELD_NUMBER: _ClassVar[int]
+    FIRST_COPY_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     tag: str
     keys: _containers.RepeatedScalarFieldContainer[str]
@@ -60,7 +61,8 @@ class Record(_message.Message):
     database: int
     database_server: int
     database_instance: int
-    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ..., database: _Optional[int] = ..., database_server: _Optional[int] = ..., database_instance: _Optional[int] = ...) -> None: ...
+    first_copy_time_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ..., database: _Optional[int] = ..., database_server: _Optional[int] = ..., database_instance: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ...) -> None: ...
 
 class Header(_message.Message):
     __slots__ = ("name", "value")

@@ -52,17 +52,17 @@ func (in *inbox[Tx]) participate(ctx context.Context, m *Delivery) error {
 			m.work.span.SetOutcome("Decline")
 		}
 	}
-	if err == nil || isInconclusive(ctx, err) || !m.LastAttempt && !verdictOf(err).deadLetter {
+	if !m.isFinalFailure(ctx, err) || errors.Is(err, errRepairHeld) {
 		return err
 	}
 	return in.giveUp(ctx, m, err)
 }
 
-// isInconclusive reports whether an error says nothing about the command, which will be handled again.
+// isInconclusive reports whether an error says nothing about a message, which will be handled again.
 func isInconclusive(ctx context.Context, err error) bool {
 	var waits *outage
 	return ctx.Err() != nil || errors.As(err, &waits) || isBrokerOutage(err) || verdictOf(err).keepsAttempt ||
-		errors.Is(err, errStale) || errors.Is(err, errRepairHeld) || errors.Is(err, ErrClosed)
+		errors.Is(err, errStale) || errors.Is(err, ErrClosed)
 }
 
 // giveUp answers a command that has failed for good, and returns the outcome of its message. That is a rejection even
@@ -78,7 +78,7 @@ func (in *inbox[Tx]) giveUp(ctx context.Context, m *Delivery, failure error) err
 		if err == nil {
 			return Reject(failure)
 		}
-		if isInconclusive(ctx, err) {
+		if isInconclusive(ctx, err) || errors.Is(err, errRepairHeld) {
 			return err
 		}
 		log.WarnContext(ctx, "tallymq: the failure of a saga's action cannot be recorded", "error", err)

@@ -27,6 +27,7 @@ import xxhash
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.filters import passes
+from tallymq.proto.headers import REJECTED_BEFORE
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.dead_letter import record_at
@@ -180,8 +181,11 @@ class Check[Item: (DeadLetterInfo, Finished) = DeadLetterInfo]:
             for queue in self._family
         )
 
-    def _load(self, index: int, info: Item) -> None:
+    def _load(self, index: int, info: DeadLetterInfo | Finished) -> None:
         """Look up a letter's key and position. A letter that is gone or cannot be read keeps the verdict UNKNOWN."""
+        if isinstance(info, DeadLetterInfo) and info.reason.startswith(REJECTED_BEFORE):
+            # So does a second copy. What overtook it follows its first copy, which a restore may have lost.
+            return
         queues = self._queues
         if (entry := queues.entry_of(info)) is None:
             return

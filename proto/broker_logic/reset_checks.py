@@ -18,6 +18,7 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.overtaking import Replica
 from tallymq.proto.broker_logic.reconciliation import OFFSET_MAX, Scan, ScannedMessage, Scanner
 from tallymq.proto.broker_logic.resets import ResetRequest, time_text
+from tallymq.proto.broker_logic.validation import TIME_MS_MAX
 from tallymq.txn.consumption.unhandled import contains
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
 from tallymq.txn.model.state import CursorState
@@ -125,29 +126,33 @@ def _check_second_copies(request: ResetRequest, topic: TopicInfo, plans: Sequenc
     if not any(earlier_ends.values()):
         return
     reapplied_ms: dict[bytes, int] = {}
-    first_copies_ms: list[int] = []
+    found_count = 0
+    earliest_ms = TIME_MS_MAX
 
     def note_reapplied(message: ScannedMessage, _: Page) -> None:
         if message.outbox_id and not message.redriven:
             _remember(reapplied_ms, message.outbox_id, message.visible_time_ms)
 
     def note_earlier(message: ScannedMessage, _: Page) -> None:
-        # If the first copy is a dead letter or was skipped, the second is the one that took effect.
+        nonlocal found_count, earliest_ms
         is_copied = message.visible_time_ms <= reapplied_ms.get(message.outbox_id, -1)
-        if is_copied and not message.redriven and message.fate != pb.MESSAGE_FATE_DEAD_LETTER:
-            first_copies_ms.append(message.visible_time_ms)
+        # If the first copy is a dead letter or was skipped, the second takes its place, unless that breaks key order.
+        is_replaced = message.fate == pb.MESSAGE_FATE_DEAD_LETTER and not topic.ordered_by_key
+        if is_copied and not message.redriven and not is_replaced:
+            found_count += 1
+            earliest_ms = min(earliest_ms, message.visible_time_ms)
 
     for plan in plans:
         yield from _read(request, plan.queue, plan.target_offset, plan.epoch_end_offset, note_reapplied)
     if reapplied_ms:
         for queue, end_offset in earlier_ends.items():
             yield from _read(request, queue, 0, end_offset, note_earlier)
-    if first_copies_ms:
+    if found_count:
         raise Refused(
             Error.OUT_OF_RANGE,
-            f"found {len(first_copies_ms):,}",
+            f"found {found_count:,}",
             message="The reset would apply second copies of messages from before its position. Nothing changed.",
-            hint=f"Begin at {time_text(min(first_copies_ms))} on all queues, so that an inbox knows the copies again. "
+            hint=f"Begin at {time_text(earliest_ms)} on all queues, so that an inbox knows the copies again. "
             f"If the handler adds something, first undo its rows from that time on. {_COPIES_HINT}",
         )
 

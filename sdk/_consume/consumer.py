@@ -291,6 +291,8 @@ class Consumer:
         return is_new
 
     async def _fail(self, worker: Worker, work: Work, error: Exception) -> None:
+        if isinstance(error, Reject) or (work.message.last_attempt and not isinstance(error, StaleAttempt)):
+            await worker.note_dead_letter(work.message)
         with worker.in_span_of(work.message):
             self._buffer.settle(work, _nack_for(work.message, error), error)
         if isinstance(error, Reject):
@@ -328,6 +330,9 @@ class Consumer:
         try:
             if works[0].suspect:
                 await self._require_free_rows(worker, works[0])
+                if works[0].message.last_attempt:
+                    # If it kills this process too, it becomes a dead letter without a nack.
+                    await worker.note_dead_letter(works[0].message)
                 await self._buffer.extend(works[0].shard, works, begin_attempt=True)
                 check_wanted()
             began = monotonic()

@@ -23,10 +23,11 @@ from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.lazy_results import require_done
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.steps import Plain
+from tallymq._inbox import rejections
 from tallymq._inbox.bound import LONG, Blocked, Bound
 from tallymq._inbox.inbox import HandlerTimeout, Inbox
 from tallymq._inbox.key_locks import SplitBatch
-from tallymq._inbox.rows import probe_inbox
+from tallymq._inbox.rows import InboxRows, probe_inbox
 from tallymq._inbox.sql.key_locks import probe_key_locks
 from tallymq.exceptions import ClosedError, StaleAttempt
 from tallymq.types import Decline, Message, Postpone
@@ -201,6 +202,20 @@ class Worker:
             await self._run_bounded(lambda inbox, dialect: inbox.key_locks.take(dialect, messages))
         except Exception as error:  # noqa: BLE001 - the handler's own error matters more
             log.info("Could not store the fencing token of a failed attempt: %s: %s", type(error).__name__, error)
+
+    async def note_dead_letter(self, message: Message) -> None:
+        """Store the rejection rows of a message, before it may become a dead letter."""
+        if not rejections.may_have_copies(message):
+            return
+        rows = InboxRows(self._spec.group)
+        try:
+            await self._run_bounded(lambda _inbox, dialect: rejections.note(dialect, rows, message))
+        except Exception as error:  # noqa: BLE001 - the handler's own error matters more
+            log.warning(
+                "A second copy of message %s would be applied, because its rejection could not be stored: %s",
+                message.id,
+                describe_error(error),
+            )
 
     async def _handle(self, call: Call) -> bool:
         if len(call.messages) == 1 and call.messages[0].id in self._locked:

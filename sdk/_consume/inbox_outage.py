@@ -24,6 +24,7 @@ from tallymq._inbox.horizon import Pruned
 from tallymq._inbox.inbox import ConnectionLost, ReadOnlyConnection, SendFailed
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.read_only import REMEMBERED_MAX
+from tallymq._inbox.rejections import RejectedBefore
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message
 
@@ -134,7 +135,7 @@ class InboxOutage:
             cause = "database"
             try:
                 is_new = await worker.handle(messages, can_wait)
-            except SplitBatch, StaleAttempt, Pruned, Blocked:
+            except SplitBatch, StaleAttempt, Pruned, RejectedBefore, Blocked:
                 raise
             except (SendFailed, Unreadable, NotReady) as error:
                 cause = "broker" if isinstance(error, SendFailed) else cause

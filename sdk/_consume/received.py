@@ -10,7 +10,7 @@ import xxhash
 from tallymq._base.compression import plain_body
 from tallymq._base.records import message_id, readable
 from tallymq.proto import messaging_pb2
-from tallymq.proto.headers import derived_id, first_copy_time_ms, inbox_id, is_reapplied, outbox_id
+from tallymq.proto.headers import derived_id, first_copy_time_ms, inbox_id, is_reapplied, outbox_id, repair_time_ms
 from tallymq.types import NO_REPEAT, Message, Repeat, utc_time
 
 if TYPE_CHECKING:
@@ -38,6 +38,7 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         key_hash=xxhash.xxh64_intdigest(record.key, 0) if record.key else 0,
         outbox_id=inbox_id(sent_id, delivery.replay_epoch) if sent_id else "",
         original_outbox_id=sent_id,
+        first_copy_time_ms=first_copy_time_ms(delivery.topic, record) if sent_id and not delivery.redriven else 0,
         is_derived=bool(derived),
         replay_epoch=delivery.replay_epoch,
         origin=delivery.origin,
@@ -51,7 +52,7 @@ def _repeat_of(delivery: messaging_pb2.Delivery, record: messaging_pb2.Record) -
 
     A redrive overrides the record's repair header. That is how an operator releases a held message.
     """
-    repair_ms = delivery.repair_time_ms if delivery.redriven else first_copy_time_ms(delivery.topic, record)
+    repair_ms = delivery.repair_time_ms if delivery.redriven else repair_time_ms(delivery.topic, record)
     if is_reapplied(delivery.replay_epoch, delivery.visible_time_ms, is_redriven=delivery.redriven):
         return Repeat(delivery.redriven, repair_ms or delivery.visible_time_ms)
     return Repeat(delivery.redriven, repair_ms, delivery.skip_held)

@@ -13,7 +13,7 @@ from tallymq._db.steps import Rows, Statement, now_ms
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql import pruning
 from tallymq.proto.headers import INBOX_PRUNED
-from tallymq.types import Reject, Repeat
+from tallymq.types import Reject
 
 log = logging.getLogger("tallymq")
 
@@ -39,7 +39,7 @@ class Delivered(Protocol):
     @property
     def replay_epoch(self) -> int: ...
     @property
-    def repeat(self) -> Repeat: ...
+    def first_copy_time_ms(self) -> int: ...
 
 
 def time_of(message: Delivered) -> int:
@@ -75,10 +75,9 @@ class Horizon:
         has_read = False
         for message in messages:
             time_ms = time_of(message)
-            if message.repeat.repair_ms and not message.repeat.is_redriven:
-                # The handler that published this message ran again in a repair. The inbox row that matters is the row
-                # of the copy that its first run published.
-                time_ms = min(time_ms, max(message.repeat.repair_ms, message.replay_epoch))
+            if message.first_copy_time_ms:
+                # A repair or a resend has sent this message again. The row that matters is that of the first copy.
+                time_ms = min(time_ms, max(message.first_copy_time_ms, message.replay_epoch))
             if time_ms > inserted_ms - YOUNG_MS:
                 continue
             if not 0 <= now_ms() - self._read_ms < pruning.HORIZON_CACHED_MS and self._read_ms != inserted_ms:

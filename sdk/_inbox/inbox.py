@@ -24,6 +24,7 @@ from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
 from tallymq._inbox import bound as bounds
+from tallymq._inbox import rejections
 from tallymq._inbox.causes import Cause, Held
 from tallymq._inbox.copies import original_rows_of, rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
@@ -215,9 +216,7 @@ class Inbox:
             check = self._check_pruning(adapter.dialect, messages, may_restart=may_restart)
             if (yield from execute(adapter, connection, check)):
                 return False
-            if originals := original_rows_of(messages):
-                insert = InboxRows(self._group, time_ms=self._rows.time_ms).insert(adapter.dialect, originals)
-                yield from execute(adapter, connection, bounds.without_set_config(insert))
+            yield from execute(adapter, connection, self._admit_repeats(adapter.dialect, messages))
             yield from execute(adapter, connection, self._session.read())
             if adapter.dialect == "mysql":
                 self._last_database = self._session.namespace
@@ -390,8 +389,9 @@ class Inbox:
 
         def body(adapter: Adapter, connection: object) -> Flow[bool]:
             if has_committed := (yield from execute(adapter, connection, rows.has_row(messages[0].inbox_id))):
-                not_begun = rows_of(messages[begun:]) + original_rows_of(messages[begun:])
-                yield from execute(adapter, connection, rows.delete([name for name, _ in not_begun]))
+                not_begun = messages[begun:]
+                names = [name for name, _ in rows_of(not_begun) + original_rows_of(not_begun)]
+                yield from execute(adapter, connection, rows.delete(names + rejections.names_of(not_begun)))
             return has_committed
 
         with suppress(Exception):
@@ -453,6 +453,15 @@ class Inbox:
         if may_restart and dialect == "mysql" and self._read_ahead is not None:
             must_restart |= yield from self._read_ahead(messages)
         return must_restart
+
+    def _admit_repeats(self, dialect: str, messages: Sequence[Message]) -> Plain:
+        """Insert the further rows of new messages that come from a repair or a resend. Raises RejectedBefore."""
+        if originals := original_rows_of(messages):
+            rows = InboxRows(self._group, time_ms=self._rows.time_ms)
+            yield from self._bound.run(dialect, rows.insert(dialect, originals))
+        if copies := rejections.possible_copies(messages):
+            rows = InboxRows(self._group, time_ms=self._rows.time_ms)
+            yield from self._bound.run(dialect, rejections.refuse(dialect, rows, copies, is_batch=len(messages) > 1))
 
     def _skip(self, dialect: str, duplicate: Message) -> Plain:
         """Run the statements that a duplicate gets in place of its handler."""

@@ -12,13 +12,16 @@ after it is due.
 # ruff: noqa: S608 - the SQL holds only constants and "?"
 
 from collections.abc import Callable, Generator, Iterable, Sequence
+from dataclasses import replace
 from itertools import accumulate
 from typing import Any, NamedTuple
 
+from tallymq._base.records import RECORD_BYTES_MAX
 from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq._outbox import packing, reading, rows
 from tallymq._outbox.rows import Row
 from tallymq.databases import schema
+from tallymq.proto.messaging_pb2 import Record
 
 DUE_STEP_MS = 60_000
 """Delivery times are rounded up to a multiple of this, so that delayed rows share packs too."""
@@ -149,9 +152,19 @@ def put_back(
     yield Statement(sql, [*of_selection, first.visible_ms, *first, last.visible_ms, *last])
     staying = [each._replace(rows=[row for row in each.rows if not is_wanted(row)]) for each in packs]
     yield from _insert(selection.group, [each for each in staying if each.rows])
-    wanted = [row for each in packs for row in each.rows if is_wanted(row)]
+    wanted = [_as_copy(row, each.position.sent_ms) for each in packs for row in each.rows if is_wanted(row)]
     yield from rows.insert_again(dialect, selection.group, wanted)
     return wanted
+
+
+def _as_copy(row: Row, sent_ms: int) -> Row:
+    """Return a row with the time of its first copy, by which an inbox knows that it may have had the message."""
+    message = row.outgoing
+    if Record.FromString(message.record).first_copy_time_ms:
+        return row
+    # Concatenated protobuf messages merge.
+    record = message.record + Record(first_copy_time_ms=max(sent_ms, message.delivery_time_ms)).SerializeToString()
+    return replace(row, outgoing=replace(message, record=record)) if len(record) <= RECORD_BYTES_MAX else row
 
 
 def delete_oldest(

@@ -57,6 +57,7 @@ class Place(NamedTuple):
     visible_s: float
     derived_id: str = ""
     repeat_fields: tuple[bool, int, bool] = NO_REPEAT
+    first_copy_time_ms: int = 0
 
     @classmethod
     def of(cls, message: Message) -> Place:
@@ -64,7 +65,8 @@ class Place(NamedTuple):
         position = (message.topic, message.queue, message.offset)
         times = (message.replay_epoch, message.visible_time.timestamp())
         derived_id = message.original_outbox_id if message.is_derived else ""
-        return cls(message.id, message.inbox_id, *position, *times, derived_id, message.repeat[:])
+        repetition = (message.repeat[:], message.first_copy_time_ms)
+        return cls(message.id, message.inbox_id, *position, *times, derived_id, *repetition)
 
     @property
     def repeat(self) -> Repeat:

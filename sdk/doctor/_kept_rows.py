@@ -65,6 +65,6 @@ def _beyond_inbox(dialect: str, progress: Progress) -> Generator[Statement, Rows
     keep = duration_text(known.keep_ms)
     problem = (
         f"Producer group {known.producer_group} may send rows of the last {keep} again, but the inbox is pruned sooner "
-        f"for {', '.join(names)}. These groups could apply a message twice."
+        f"for {', '.join(names)}. These groups would make resent messages dead letters."
     )
     return [Finding("kept", "warning", problem, f"Keep inbox rows for longer than {keep}, or lower keep_sent.")]

@@ -11,7 +11,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Literal
 
-from tests.conformance import independent, receiving, relay_mode, sending
+from tests.conformance import independent, receiving, relay_mode, second_copies, sending
 from tests.conformance.broker import Broker, ProxiedNode, proxied_node
 from tests.conformance.database import DIALECTS, Database
 from tests.conformance.faults import Link
@@ -48,7 +48,7 @@ def _scenarios_in(*modules: ModuleType) -> list[Scenario]:
 
 RULES = "clients/writing-a-client.md"
 PRODUCTION_RULES = "docs/libraries.md"
-SCENARIOS = _scenarios_in(sending, receiving)
+SCENARIOS = _scenarios_in(sending, receiving, second_copies)
 PRODUCTION_SCENARIOS = _scenarios_in(
     lost_workers, lost_nodes, databases, outages, credentials, rejections, stops, handlers, runs, progress, sagas,
     attempts, traces, payloads, renames, flushes, mistakes, partitions, copies,

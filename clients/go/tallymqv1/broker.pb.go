@@ -1868,7 +1868,7 @@ type ReceivedMessage struct {
 	ReplayEpoch     int64                  `protobuf:"varint,17,opt,name=replay_epoch,json=replayEpoch,proto3" json:"replay_epoch,omitempty"`    // Not 0 if an operator has reset the group to apply the message again.
 	InboxId         string                 `protobuf:"bytes,18,opt,name=inbox_id,json=inboxId,proto3" json:"inbox_id,omitempty"`                 // The key of the inbox row: `id`, unless there is a replay epoch.
 	Priority        uint32                 `protobuf:"varint,19,opt,name=priority,proto3" json:"priority,omitempty"`
-	FirstCopyTimeMs int64                  `protobuf:"varint,20,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"` // Not 0 if its sender ran again for a repair: the earliest time of a first copy.
+	FirstCopyTimeMs int64                  `protobuf:"varint,20,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"` // Not 0 if a repair or a resend has sent it again: the time of a first copy.
 	Suspect         bool                   `protobuf:"varint,21,opt,name=suspect,proto3" json:"suspect,omitempty"`                                            // An earlier lease of this message ran out.
 	// For `derived_from` in the messages that the handler publishes. Opaque, and needs no escaping in JSON. Empty from
 	// Read.

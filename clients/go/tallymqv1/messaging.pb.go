@@ -234,8 +234,11 @@ type Record struct {
 	DatabaseServer uint64 `protobuf:"fixed64,11,opt,name=database_server,json=databaseServer,proto3" json:"database_server,omitempty"`
 	// Tells that server from a copy of its disk; 0 = not set. The broker ignores it. [hash, 0 to 2^64 - 1]
 	DatabaseInstance uint64 `protobuf:"fixed64,12,opt,name=database_instance,json=databaseInstance,proto3" json:"database_instance,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// If an outbox shipper sends the record again, about when its first copy became visible; 0 = not set. The broker
+	// only passes it on. [Unix ms, -2^63 to 2^63 - 1]
+	FirstCopyTimeMs int64 `protobuf:"varint,13,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Record) Reset() {
@@ -348,6 +351,13 @@ func (x *Record) GetDatabaseServer() uint64 {
 func (x *Record) GetDatabaseInstance() uint64 {
 	if x != nil {
 		return x.DatabaseInstance
+	}
+	return 0
+}
+
+func (x *Record) GetFirstCopyTimeMs() int64 {
+	if x != nil {
+		return x.FirstCopyTimeMs
 	}
 	return 0
 }
@@ -5846,7 +5856,7 @@ var File_tallymq_proto_messaging_proto protoreflect.FileDescriptor
 const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\n" +
 	"\x1dtallymq/proto/messaging.proto\x12\n" +
-	"tallymq.v1\"\x8e\x03\n" +
+	"tallymq.v1\"\xbb\x03\n" +
 	"\x06Record\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x12\n" +
@@ -5862,7 +5872,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\bdatabase\x18\n" +
 	" \x01(\x06R\bdatabase\x12'\n" +
 	"\x0fdatabase_server\x18\v \x01(\x06R\x0edatabaseServer\x12+\n" +
-	"\x11database_instance\x18\f \x01(\x06R\x10databaseInstance\"2\n" +
+	"\x11database_instance\x18\f \x01(\x06R\x10databaseInstance\x12+\n" +
+	"\x12first_copy_time_ms\x18\r \x01(\x03R\x0ffirstCopyTimeMs\"2\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\";\n" +

@@ -21,6 +21,7 @@ from tallymq.proto.headers import (
     inbox_id,
     is_reapplied,
     outbox_id,
+    repair_time_ms,
 )
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.simple.model import MESSAGES_MAX, Extras, Message, Received, StoredMessage
@@ -184,7 +185,10 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
         own_id = inbox_id(identifier, epoch) if epoch else identifier
         sent_id = outbox_id(topic, record) if may_have_reserved else ""
         second_id = inbox_id(sent_id, epoch) if sent_id else ""
-        repair_ms = first_copy_ms if delivered.redrive is None else delivered.redrive.repair_ms
+        if delivered.redrive is not None:
+            repair_ms = delivered.redrive.repair_ms
+        else:
+            repair_ms = repair_time_ms(topic, record) if first_copy_ms else 0
         if epoch and is_reapplied(epoch, delivered.visible_time_ms, is_redriven=delivered.redrive is not None):
             repair_ms = repair_ms or delivered.visible_time_ms
         yield Received(

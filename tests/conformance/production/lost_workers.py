@@ -8,6 +8,7 @@ from tests.conformance.database import POSTGRESQL
 from tests.conformance.production.managed import create_account
 from tests.conformance.production.steps import apply_in_first_attempt, expect_committed, wait_ready
 from tests.conformance.program import Transaction
+from tests.conformance.receiving import send_as_repaired_handler
 from tests.conformance.rig import Rig, expect, scenario
 
 LEASE_MS = 5_000
@@ -74,6 +75,25 @@ def the_locks_of_a_vanished_worker_stop_no_other_key(rig: Rig) -> None:
     effects = database.effects()
     assert effects.index(locked[0]) < effects.index("behind"), f"the key's order is lost: {effects}"
     wait_ready(rig)
+
+
+@scenario("stuck-messages-after-a-workers-machine-dies", is_slow=True)
+def a_lock_on_a_reapplied_messages_row_without_the_epoch_stops_no_other_key(rig: Rig) -> None:
+    broker = rig.broker
+    database = rig.database
+    rig.start(workers=1)
+    send_as_repaired_handler(rig, "locked", first_copy_time_ms=0)
+    rig.drain()
+    (message,) = broker.stored(broker.incoming)
+    database.run("DELETE FROM tallymq_inbox")
+    database.run("BEGIN")
+    database.run(f"INSERT INTO tallymq_inbox VALUES ('{broker.group}', '{message.outbox_id}', '', 0, 0, 1)")
+    broker.admin.reset_group(broker.group, broker.incoming, to="earliest", reapply=True)
+    rig.wait_for("advice in health", lambda: advice_in_health(rig))
+    rig.deliver("other").apply()
+    database.run("ROLLBACK")
+    rig.drain()
+    rig.expect_handled("locked", "locked", "other")
 
 
 def abandon_a_batch(rig: Rig) -> list[str]:

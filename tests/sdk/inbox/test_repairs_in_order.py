@@ -5,6 +5,7 @@ import re
 import pytest
 import xxhash
 
+from tallymq import Retry, Tally
 from tallymq._base.records import outgoing
 from tallymq.admin._reconcile import ledger
 from tallymq.exceptions import OutOfRange
@@ -13,6 +14,7 @@ from tallymq.proto.headers import RELAYED_HEADER, content_hash
 from tallymq.proto.messaging_pb2 import Record
 from tests.support.sdk.banks import ask
 from tests.support.sdk.inbox import on_both
+from tests.support.sdk.keeping import shop_of
 
 pytestmark = pytest.mark.sample(1, rest="long")
 
@@ -284,6 +286,52 @@ def test_a_second_copy_is_reapplied_if_the_first_is_a_dead_letter(receiver):
     applied(receiver)
     reapply(receiver, 1, None)
     assert applied(receiver) == [1]
+
+
+def refuse_a_second_copy(receiver):
+    """Let 1 die, another sender's 11 overtake it, and a copy of 1 reach the mended handler."""
+    with shop_of(receiver.url, receiver.create(order="key").name) as shop:
+        shop.send(1, key="k1")
+        send(receiver, 11)
+        receiver.rejected = {1}
+        assert applied(receiver) == [11]
+        receiver.rejected = set()
+        shop.resend()
+    assert applied(receiver) == []
+
+
+def test_a_batch_leaves_out_the_copy_of_a_dead_letter(receiver):
+    batches = []
+    with shop_of(receiver.url, receiver.create(order="key").name) as shop:
+        shop.send(1, key="k1")
+        receiver.rejected = {1}
+        applied(receiver)
+        shop.send(2, key="k2")
+        receiver.reset(to="latest")
+        shop.resend()
+    with Tally(receiver.url, inbox=receiver.inbox) as tally:
+        record = tally.consumer(receiver.name, group=receiver.name, batch=10, retry=Retry(1))
+        record(lambda messages, _db: batches.append([each.json() for each in messages]))
+        tally.start()
+        receiver.wait()
+    assert batches == [[2]]
+
+
+@on_both
+def test_a_redrive_takes_the_copy_of_a_dead_letter_only_on_request(receiver):
+    refuse_a_second_copy(receiver)
+    receiver.admin.redrive_dead_letters(receiver.name, receiver.name)
+    assert applied(receiver) == []
+    receiver.admin.redrive_dead_letters(receiver.name, receiver.name, include_overtaken=True)
+    assert applied(receiver) == [1]
+
+
+def test_a_reapply_that_begins_between_two_dead_copies_is_refused(receiver):
+    refuse_a_second_copy(receiver)
+    with pytest.raises(OutOfRange, match="second copies") as refusal:
+        reapply(receiver, 2, None)
+    receiver.reset(to=re.search(r"Begin at (\S+)", refusal.value.hint)[1], reapply=True)
+    assert applied(receiver) == [1, 11]
 
 
 def test_a_check_that_would_remember_too_much_refuses(receiver, monkeypatch):

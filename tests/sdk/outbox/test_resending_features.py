@@ -6,11 +6,13 @@ import sqlite3
 import pytest
 
 from tallymq import Retry, Tally
+from tallymq._db.steps import now_ms
+from tallymq.proto.headers import INBOX_PRUNED
 from tallymq.sagas import sweep
 from tests.support.nodes import Cluster
 from tests.support.restores import restore
 from tests.support.sdk.banks import ask
-from tests.support.sdk.keeping import put_all_back, send, sender, wait_for_resend
+from tests.support.sdk.keeping import HOUR_MS, age, put_all_back, send, sender, wait_for_resend
 from tests.support.sdk.sagas import REPLIES, step
 from tests.support.waiting import WAIT_S, wait_for
 
@@ -81,17 +83,22 @@ def test_a_sender_whose_database_was_restored_too_sends_the_rows_of_its_backup(c
     assert applied == [0, 1, 2, 3]
 
 
-@pytest.mark.parametrize(("inbox_row_age", "applied"), [("younger", [1]), ("pruned", [1, 1])])
-def test_an_inbox_skips_a_resent_row_only_while_it_has_its_row(memory_broker, db, inbox_row_age, applied):
+@pytest.mark.parametrize("is_pruned", [False, True])
+def test_an_inbox_applies_a_resent_row_once_even_if_it_was_pruned(memory_broker, db, is_pruned):
     found = []
     with sender(memory_broker, db, service="bank") as tally:
         tally.consumer("transfers")(lambda message, _db: found.append(message.json()))
         tally.start()
         send(tally, db, [1])
         memory_broker.wait_until_idle(WAIT_S)
-        if inbox_row_age == "pruned":
+        if is_pruned:
+            age(db)
+            queue = memory_broker.messages("transfers")[0].queue
             db.do("DELETE FROM tallymq_inbox")
+            db.do(f"INSERT INTO tallymq_pruned VALUES ('bank', 'transfers', {queue}, {now_ms() - HOUR_MS // 2}, 0)")
         put_all_back(db.run, "bank")
         wait_for("the copy", lambda: len(memory_broker.messages("transfers")) == 2, WAIT_S)
         memory_broker.wait_until_idle(WAIT_S)
-    assert found == applied
+        reasons = [each.reason.partition(":")[0] for each in tally.admin.list_dead_letters("bank", "transfers")]
+    assert found == [1]
+    assert reasons == [INBOX_PRUNED] * is_pruned

@@ -1,10 +1,17 @@
 """A sender that keeps its shipped rows."""
 
 import contextlib
+import sqlite3
+import tempfile
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
 
 from tallymq import Tally
+from tallymq._db.adapter import adapter_of, drive
 from tallymq._outbox import keeping, packing
 from tallymq._relay import resend
+from tallymq.databases import schema
 from tests.support.sdk.relay import Db
 from tests.support.waiting import WAIT_S, wait_for
 
@@ -58,3 +65,34 @@ def put_all_back(run, group: str) -> None:
     """Do what `relay resend --include-overtaken` does. `run` runs steps on the sender's SQLite database."""
     plan = run(resend.plan("sqlite", group, "", 1))
     assert run(resend.resend("sqlite", plan.parts, 1, resend.Overtaken.INCLUDE, ()))
+
+
+class Shop:
+    """Sends to one topic from an SQLite database of its own."""
+
+    def __init__(self, tally: Tally, db: sqlite3.Connection, topic: str) -> None:
+        self._tally = tally
+        self._db = db
+        self._topic = topic
+
+    def send(self, *bodies, key: str) -> None:
+        with self._tally.transaction(self._db) as tx:
+            for body in bodies:
+                tx.publish(self._topic, body, key=key)
+        assert self._tally.flush(timeout_s=WAIT_S)
+
+    def resend(self) -> None:
+        adapter = adapter_of(self._db)
+        adapter.own(self._db)
+        put_all_back(partial(drive, adapter, self._db), self._topic)
+        wait_for("the resend", lambda: not self._db.execute("SELECT 1 FROM tallymq_outbox").fetchall(), WAIT_S)
+
+
+@contextlib.contextmanager
+def shop_of(url: str, topic: str) -> Iterator[Shop]:
+    with tempfile.TemporaryDirectory(prefix="tallymq-shop-") as folder:
+        path = Path(folder, "shop.db")
+        with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as db:
+            db.executescript(";".join(schema.statements("sqlite")))
+            with Tally(url, group=topic, database=f"sqlite:///{path}", mode="outbox", keep_sent="1h") as tally:
+                yield Shop(tally, db, topic)

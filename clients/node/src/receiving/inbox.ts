@@ -1,13 +1,15 @@
 import type { Received } from "../broker/protocol.js";
-import type { Problems } from "../common/problems.js";
+import { describe, type Problems } from "../common/problems.js";
 import { now } from "../common/time.js";
 import { Reject } from "../errors.js";
 import type { Database, Transactions } from "../tables/database.js";
 import { isSettingMissing } from "../tables/failures.js";
-import { type Horizons, InboxTables, type Limits, type Recorded } from "../tables/inbox.js";
+import { type Horizons, InboxTables, type Limits, outboxOffsetOf, type Recorded } from "../tables/inbox.js";
 import { mark } from "../tables/mark.js";
+import { RowWait, UNLIMITED_MS } from "../tables/row-wait.js";
 import { requireKey, requireTables } from "../tables/schema.js";
 import { type Session, sql } from "../tables/sql.js";
+import { mayHaveCopies, noteRejection, refuseIfRejected } from "./rejections.js";
 
 /** The broker recognizes the first two words. */
 const PRUNED = "inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it";
@@ -15,6 +17,8 @@ const PRUNED = "inbox pruned: it may have been applied before. Only a redrive by
 const SHARED_MS = 1_000;
 /** A pruner waits 3 s between moving a horizon and deleting rows, so a younger reading covers every deleted row. */
 const VALID_MS = 2_500;
+/** For the client's own transactions, which have a limit already. */
+const OWN_WAIT = new RowWait(UNLIMITED_MS, false, false);
 
 /** A later delivery of the message's key has been handled while this consumer was paused. */
 export class StaleDelivery extends Error {
@@ -74,7 +78,7 @@ export class Inbox {
   /**
    * Inserts the inbox rows and locks the key. Returns undefined for a duplicate.
    *
-   * @throws Blocked, StaleDelivery, or Reject if the message's row may have been pruned
+   * @throws Blocked, StaleDelivery, or Reject if the message's row may have been pruned, or its first copy was rejected
    */
   async record(db: Session, message: Received, earlier: Reading, limits: Limits): Promise<Recorded | undefined> {
     const recorded = await this.#tables.record(db, message, limits);
@@ -85,9 +89,13 @@ export class Inbox {
     if (recorded.lockedKey && recorded.lockedKey.highestToken > BigInt(message.fencingToken)) throw new StaleDelivery();
     // After a long wait for a connection or a lock, only a new reading will do.
     const horizons = now() - earlier.beganAt < VALID_MS ? earlier.horizons : await this.#tables.horizons(db, true);
-    // A message whose sender ran again for a repair may have been applied as its first copy.
+    // A message that a repair or a resend has sent again may have been applied as its first copy.
     const visibleMs = Number(message.firstCopyTimeMs) || Number(message.visibleTimeMs);
     if (Math.max(visibleMs, Number(message.replayEpoch)) < (horizons.get(message.queue) ?? 0)) throw new Reject(PRUNED);
+    const insert = (id: string, offset: string) => this.#tables.insertIfMissing(db, message, id, offset, limits.wait);
+    // A restore may have lost the row without the replay epoch, by which a later copy is recognized.
+    if (message.originalOutboxId) await insert(message.originalOutboxId, outboxOffsetOf(message));
+    await refuseIfRejected(message, insert);
     return recorded;
   }
 
@@ -121,6 +129,19 @@ export class Inbox {
   /** Stores a failed attempt's token, so that a paused consumer cannot apply what has become a dead letter. */
   async fence(message: Received): Promise<void> {
     if (message.keyHash) await this.database.write((db) => this.#tables.lockKey(db, message));
+  }
+
+  /** Stores the rejection rows of a message, before it may become a dead letter. */
+  async noteDeadLetter(message: Received): Promise<void> {
+    if (!mayHaveCopies(message)) return;
+    try {
+      await this.database.write((db) =>
+        noteRejection(message, (id, offset) => this.#tables.insertIfMissing(db, message, id, offset, OWN_WAIT)),
+      );
+    } catch (error) {
+      const problem = `A second copy of message ${message.id} would be applied, because its rejection was not stored`;
+      this.problems.log("warn", `${problem}: ${describe(error)}`);
+    }
   }
 
   #warnOfDifference({ id, topic }: Received): void {

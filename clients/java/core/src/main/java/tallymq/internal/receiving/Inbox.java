@@ -86,7 +86,7 @@ final class Inbox {
      * @return the rest of the insert, to run before COMMIT, or nothing for a duplicate
      * @throws OwnRows.LockedException if another session holds one of the rows
      * @throws StaleDeliveryException if the delivery is stale
-     * @throws RejectException if the message's row may have been pruned
+     * @throws RejectException if the message's row may have been pruned, or its first copy became a dead letter
      */
     Optional<Sql.Step> record(Sql sql, OwnRows own, Received message, Deadline snapshotExpiry) throws SQLException {
         own.probe(() -> probes(sql, message));
@@ -118,8 +118,9 @@ final class Inbox {
         ReceivedMessage raw = message.raw();
         if (!raw.getOriginalOutboxId().isEmpty()) {
             // A restore may have lost the row without the replay epoch, by which a later copy is recognized.
-            rows.insertIfMissing(raw.getOriginalOutboxId(), message.outboxPlace(), message.timeMs());
+            rows.insertIfMissing(own, raw.getOriginalOutboxId(), message.outboxPlace(), message.timeMs());
         }
+        new Rejections(rows, own, message).refuseIfRejected();
         return Optional.of(lateCheck(sql, message, recordedIn));
     }
 
@@ -205,6 +206,14 @@ final class Inbox {
     void fence(Received message) {
         if (message.raw().getFencingToken() != 0) {
             database.update(sql -> lockKey(sql, OwnRows.withoutLimit(sql), message, List.of()));
+        }
+    }
+
+    /** Stores the rejection rows of a message, before it may become a dead letter. */
+    void noteDeadLetter(Received message) {
+        if (Rejections.mayHaveCopies(message)) {
+            database.update(
+                    sql -> new Rejections(new InboxRows(sql, group, topic), OwnRows.withoutLimit(sql), message).note());
         }
     }
 

@@ -94,7 +94,7 @@ record Received(ReceivedMessage raw, @Nullable SagaCommand saga) implements Deli
         return Math.max(raw.getVisibleTimeMs(), raw.getReplayEpoch());
     }
 
-    /** Returns the time of its first copy, which differs if its sender ran again for a repair. */
+    /** Returns the time of its first copy, which differs if a repair or a resend has sent it again. */
     long firstTimeMs() {
         return raw.getFirstCopyTimeMs() == 0 ? timeMs() : Math.max(raw.getFirstCopyTimeMs(), raw.getReplayEpoch());
     }

@@ -1,0 +1,90 @@
+"""The scenarios for a message that is sent again after its first copy became a dead letter."""
+
+from tallymq.proto.headers import REJECTED_BEFORE
+from tests.conformance.program import Transaction
+from tests.conformance.receiving import LEASE_MS, send_as_repaired_handler
+from tests.conformance.rig import Rig, expect, scenario
+from tests.support.sdk.keeping import shop_of
+
+
+def apply_only_shipped(handler: Transaction) -> None:
+    if handler.label == "shipped":
+        handler.apply()
+    else:
+        handler.send("throw")
+
+
+def expect_refused_copy(rig: Rig, label: str) -> None:
+    expect("the start of the copy's reason", rig.broker.dead_letters()[label].partition(":")[0], REJECTED_BEFORE)
+
+
+@scenario("copies-of-dead-letters")
+def a_resent_dead_letter_is_not_applied_after_its_keys_later_messages(rig: Rig) -> None:
+    broker = rig.broker
+    broker.allow_attempts(1)
+    with shop_of(f"tally://{rig.broker_link.proxy.address}", broker.incoming) as shop:
+        shop.send({"label": "lost"}, key="other")
+        broker.admin.reset_group(broker.group, broker.incoming, to="latest")
+        shop.send({"label": "paid"}, {"label": "shipped"}, key="order")
+        rig.start()
+        rig.drain(apply_only_shipped)
+        shop.resend()
+    rig.drain()
+    rig.expect_handled("shipped", "lost", dead=("paid",))
+    expect_refused_copy(rig, "paid")
+
+    broker.admin.redrive_dead_letters(broker.group, broker.incoming, reason=REJECTED_BEFORE, include_overtaken=True)
+    rig.drain()
+    rig.expect_handled("shipped", "lost", "paid", dead=("paid",))
+
+
+@scenario("copies-of-dead-letters")
+def a_repair_does_not_bring_back_a_dead_letter_but_a_reset_does(rig: Rig) -> None:
+    broker = rig.broker
+    broker.allow_attempts(1)
+    rig.start()
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=1)
+    broker.send("shipped", key="k")
+    rig.drain(apply_only_shipped)
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=1)
+    rig.drain()
+    rig.expect_handled("shipped", dead=("paid",))
+    expect_refused_copy(rig, "paid")
+
+    broker.admin.reset_group(broker.group, broker.incoming, to="earliest", include_overtaken=True)
+    rig.drain()
+    rig.expect_handled("shipped", "paid")
+
+
+@scenario("copies-of-dead-letters")
+def a_dead_letter_of_a_replay_stops_its_copy(rig: Rig) -> None:
+    broker = rig.broker
+    broker.allow_attempts(1)
+    rig.start()
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=0)
+    broker.send("shipped", key="k")
+    rig.drain()
+    for table in ("effect", "tallymq_inbox"):
+        rig.database.run(f"DELETE FROM {table}")
+    broker.admin.reset_group(broker.group, broker.incoming, to="earliest", reapply=True)
+    rig.drain(apply_only_shipped)
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=1)
+    rig.drain()
+    rig.expect_handled("shipped", dead=("paid",))
+
+
+@scenario("copies-of-dead-letters", is_slow=True)
+def a_dead_letter_that_has_killed_its_consumer_stops_its_copy(rig: Rig) -> None:
+    broker = rig.broker
+    broker.allow_attempts(1)
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=0)
+    broker.abandon(broker.lease())
+    rig.start(lease_ms=LEASE_MS)
+    rig.program.handler()
+    rig.program.kill()
+    broker.send("shipped", key="k")
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=1)
+    rig.start()
+    rig.drain()
+    rig.expect_handled("shipped", dead=("paid",))
+    expect_refused_copy(rig, "paid")
