@@ -32,7 +32,7 @@ INBOX_PRUNED = "inbox pruned"
 REPAIR_HELD = "repair held"
 """The same for a message whose handler would send something twice. The state machine knows this text too."""
 REJECTED_BEFORE = "rejected before"
-"""Begins the reason of a dead letter that is the second copy of another. Its own position says nothing of its order."""
+"""Begins the reason of a dead letter that has returned. The topic may not show what has overtaken it."""
 _NUMBER = re.compile(r"[0-9a-f]{32}")
 
 

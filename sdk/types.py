@@ -497,6 +497,8 @@ class Message(_Readable):
         original_outbox_id: `outbox_id` as it is without a replay epoch.
         first_copy_time_ms: Not 0 if a repair or a resend has sent it again: the time of its first copy, in Unix
             milliseconds. A redrive clears it.
+        inherited_time_ms: On a key-ordered topic, not 0 if the group may have finished it before a restore of the
+            cluster, or at another site. A redrive clears it.
         origin: The cluster that a mirror copied it from, with the same `id`; empty if it was published here.
         repeat: Whether the message comes from a redrive or a repair: see `Repeat`.
 
@@ -518,6 +520,7 @@ class Message(_Readable):
     last_attempt: bool = field(default=False, kw_only=True)
     original_outbox_id: str = field(default="", kw_only=True)
     first_copy_time_ms: int = field(default=0, kw_only=True)
+    inherited_time_ms: int = field(default=0, kw_only=True)
 
     @property
     def inbox_id(self) -> str:

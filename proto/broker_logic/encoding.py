@@ -107,6 +107,7 @@ def delivery_message(delivered: Delivered) -> frames_pb2.Delivery:
         replay_epoch=delivered.replay_epoch,
         origin=delivered.origin,
         last_attempt=delivered.last_attempt,
+        inherited_time_ms=delivered.inherited_time_ms,
     )
     if (mark := delivered.redrive) is not None:
         message.redriven, message.repair_time_ms, message.skip_held = True, mark.repair_ms, mark.skip_held

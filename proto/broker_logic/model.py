@@ -159,6 +159,7 @@ class Delivered(Struct, frozen=True):
     """The cluster that a mirror copied the messages from; empty if they were published here."""
     redrive: Redrive | None = None
     last_attempt: bool = False
+    inherited_time_ms: int = 0
 
 
 class SessionOptions(Struct, frozen=True):

@@ -184,7 +184,7 @@ class Check[Item: (DeadLetterInfo, Finished) = DeadLetterInfo]:
     def _load(self, index: int, info: DeadLetterInfo | Finished) -> None:
         """Look up a letter's key and position. A letter that is gone or cannot be read keeps the verdict UNKNOWN."""
         if isinstance(info, DeadLetterInfo) and info.reason.startswith(REJECTED_BEFORE):
-            # So does a second copy. What overtook it follows its first copy, which a restore may have lost.
+            # So does one that has returned. What overtook it may precede this copy, or be lost with the cluster.
             return
         queues = self._queues
         if (entry := queues.entry_of(info)) is None:

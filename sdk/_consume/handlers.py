@@ -23,7 +23,7 @@ from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.lazy_results import require_done
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.steps import Plain
-from tallymq._inbox import rejections
+from tallymq._inbox import dead_letter_rows
 from tallymq._inbox.bound import LONG, Blocked, Bound
 from tallymq._inbox.inbox import HandlerTimeout, Inbox
 from tallymq._inbox.key_locks import SplitBatch
@@ -204,15 +204,15 @@ class Worker:
             log.info("Could not store the fencing token of a failed attempt: %s: %s", type(error).__name__, error)
 
     async def note_dead_letter(self, message: Message) -> None:
-        """Store the rejection rows of a message, before it may become a dead letter."""
-        if not rejections.may_have_copies(message):
+        """Store the dead-letter rows of a message, before it may become a dead letter."""
+        if not message.attempt_token:
             return
         rows = InboxRows(self._spec.group)
         try:
-            await self._run_bounded(lambda _inbox, dialect: rejections.note(dialect, rows, message))
+            await self._run_bounded(lambda _inbox, dialect: dead_letter_rows.note(dialect, rows, message))
         except Exception as error:  # noqa: BLE001 - the handler's own error matters more
             log.warning(
-                "A second copy of message %s would be applied, because its rejection could not be stored: %s",
+                "The inbox could not record the dead letter %s, and would apply a copy of it: %s",
                 message.id,
                 describe_error(error),
             )

@@ -20,11 +20,11 @@ from tallymq._consume.handlers import Worker, describe_error
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.visibility import Unreadable
 from tallymq._inbox.bound import Blocked
+from tallymq._inbox.dead_letter_rows import RejectedBefore
 from tallymq._inbox.horizon import Pruned
 from tallymq._inbox.inbox import ConnectionLost, ReadOnlyConnection, SendFailed
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.read_only import REMEMBERED_MAX
-from tallymq._inbox.rejections import RejectedBefore
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message
 

@@ -39,6 +39,7 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         outbox_id=inbox_id(sent_id, delivery.replay_epoch) if sent_id else "",
         original_outbox_id=sent_id,
         first_copy_time_ms=first_copy_time_ms(delivery.topic, record) if sent_id and not delivery.redriven else 0,
+        inherited_time_ms=delivery.inherited_time_ms,
         is_derived=bool(derived),
         replay_epoch=delivery.replay_epoch,
         origin=delivery.origin,

@@ -24,7 +24,7 @@ from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
 from tallymq._inbox import bound as bounds
-from tallymq._inbox import rejections
+from tallymq._inbox import dead_letter_rows
 from tallymq._inbox.causes import Cause, Held
 from tallymq._inbox.copies import original_rows_of, rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
@@ -390,8 +390,8 @@ class Inbox:
         def body(adapter: Adapter, connection: object) -> Flow[bool]:
             if has_committed := (yield from execute(adapter, connection, rows.has_row(messages[0].inbox_id))):
                 not_begun = messages[begun:]
-                names = [name for name, _ in rows_of(not_begun) + original_rows_of(not_begun)]
-                yield from execute(adapter, connection, rows.delete(names + rejections.names_of(not_begun)))
+                named = rows_of(not_begun) + original_rows_of(not_begun) + dead_letter_rows.shared_rows_of(not_begun)
+                yield from execute(adapter, connection, rows.delete([name for name, _ in named]))
             return has_committed
 
         with suppress(Exception):
@@ -455,13 +455,13 @@ class Inbox:
         return must_restart
 
     def _admit_repeats(self, dialect: str, messages: Sequence[Message]) -> Plain:
-        """Insert the further rows of new messages that come from a repair or a resend. Raises RejectedBefore."""
+        """Insert the further rows of new messages that the group may have had before. Raises RejectedBefore."""
+        rows = InboxRows(self._group, time_ms=self._rows.time_ms)
         if originals := original_rows_of(messages):
-            rows = InboxRows(self._group, time_ms=self._rows.time_ms)
             yield from self._bound.run(dialect, rows.insert(dialect, originals))
-        if copies := rejections.possible_copies(messages):
-            rows = InboxRows(self._group, time_ms=self._rows.time_ms)
-            yield from self._bound.run(dialect, rejections.refuse(dialect, rows, copies, is_batch=len(messages) > 1))
+        if tested := dead_letter_rows.possible_returns(messages):
+            refuse = dead_letter_rows.refuse(dialect, rows, tested, is_batch=len(messages) > 1)
+            yield from self._bound.run(dialect, refuse)
 
     def _skip(self, dialect: str, duplicate: Message) -> Plain:
         """Run the statements that a duplicate gets in place of its handler."""

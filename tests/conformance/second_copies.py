@@ -18,7 +18,7 @@ def expect_refused_copy(rig: Rig, label: str) -> None:
     expect("the start of the copy's reason", rig.broker.dead_letters()[label].partition(":")[0], REJECTED_BEFORE)
 
 
-@scenario("copies-of-dead-letters")
+@scenario("returning-dead-letters")
 def a_resent_dead_letter_is_not_applied_after_its_keys_later_messages(rig: Rig) -> None:
     broker = rig.broker
     broker.allow_attempts(1)
@@ -38,7 +38,7 @@ def a_resent_dead_letter_is_not_applied_after_its_keys_later_messages(rig: Rig) 
     rig.expect_handled("shipped", "lost", "paid", dead=("paid",))
 
 
-@scenario("copies-of-dead-letters")
+@scenario("returning-dead-letters")
 def a_repair_does_not_bring_back_a_dead_letter_but_a_reset_does(rig: Rig) -> None:
     broker = rig.broker
     broker.allow_attempts(1)
@@ -56,7 +56,7 @@ def a_repair_does_not_bring_back_a_dead_letter_but_a_reset_does(rig: Rig) -> Non
     rig.expect_handled("shipped", "paid")
 
 
-@scenario("copies-of-dead-letters")
+@scenario("returning-dead-letters")
 def a_dead_letter_of_a_replay_stops_its_copy(rig: Rig) -> None:
     broker = rig.broker
     broker.allow_attempts(1)
@@ -73,7 +73,7 @@ def a_dead_letter_of_a_replay_stops_its_copy(rig: Rig) -> None:
     rig.expect_handled("shipped", dead=("paid",))
 
 
-@scenario("copies-of-dead-letters", is_slow=True)
+@scenario("returning-dead-letters", is_slow=True)
 def a_dead_letter_that_has_killed_its_consumer_stops_its_copy(rig: Rig) -> None:
     broker = rig.broker
     broker.allow_attempts(1)

@@ -185,6 +185,8 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
     cursor, found = _lease_in_turn(draft, command, cursor_id, cursor, queue, template, budget)
     if cursor.epochs or cursor.bounded_epochs:
         found = list(by_epoch(cursor, found))
+    if found and queue.ordered_by_key:
+        found = list(failover.mark_inherited(draft, queue, found))
     if found:
         cursor = replace(cursor, lease_last=_last_token(command, token, found))
     if cursor is not known:

@@ -190,6 +190,8 @@ class LeasedSpan(Struct, frozen=True):
     replay_epoch: int = 0
     origin: str = ""
     redrive: Redrive | None = None
+    inherited_ms: int = 0
+    """See `failover.mark_inherited`."""
 
 
 class Leased(Struct, frozen=True):

@@ -4123,6 +4123,10 @@ type Delivery struct {
 	SkipHeld bool `protobuf:"varint,21,opt,name=skip_held,json=skipHeld,proto3" json:"skip_held,omitempty"`
 	// Whether a failure of this attempt makes the messages dead letters, by the group's retry policy at their delivery.
 	LastAttempt bool `protobuf:"varint,22,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
+	// On a key-ordered topic, not 0 if the group may have finished these messages before a restore or a recovery, or at
+	// another site. It is the later of visible_time_ms and the cluster's epoch. An inbox must then test whether they have
+	// been dead letters. [Unix ms, 0 to 2^63 - 1]
+	InheritedTimeMs int64 `protobuf:"varint,23,opt,name=inherited_time_ms,json=inheritedTimeMs,proto3" json:"inherited_time_ms,omitempty"`
 	// The cluster that a mirror copied these messages from, with their ids; empty if they were published here. No
 	// producer can set it. [name, 0 to 63 bytes]
 	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`
@@ -4312,6 +4316,13 @@ func (x *Delivery) GetLastAttempt() bool {
 		return x.LastAttempt
 	}
 	return false
+}
+
+func (x *Delivery) GetInheritedTimeMs() int64 {
+	if x != nil {
+		return x.InheritedTimeMs
+	}
+	return 0
 }
 
 func (x *Delivery) GetOrigin() string {
@@ -6130,7 +6141,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"openLeases\x12\x1c\n" +
 	"\theartbeat\x18\b \x01(\bR\theartbeat\x12F\n" +
 	"\x10handler_conflict\x18\a \x01(\v2\x1b.tallymq.v1.HandlerConflictR\x0fhandlerConflictB\a\n" +
-	"\x05reply\"\xd3\x05\n" +
+	"\x05reply\"\xff\x05\n" +
 	"\bDelivery\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12!\n" +
@@ -6156,7 +6167,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\bredriven\x18\x13 \x01(\bR\bredriven\x12$\n" +
 	"\x0erepair_time_ms\x18\x14 \x01(\x03R\frepairTimeMs\x12\x1b\n" +
 	"\tskip_held\x18\x15 \x01(\bR\bskipHeld\x12!\n" +
-	"\flast_attempt\x18\x16 \x01(\bR\vlastAttempt\x12\x17\n" +
+	"\flast_attempt\x18\x16 \x01(\bR\vlastAttempt\x12*\n" +
+	"\x11inherited_time_ms\x18\x17 \x01(\x03R\x0finheritedTimeMs\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\"\xb8\x03\n" +
 	"\fFetchRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +

@@ -119,6 +119,7 @@ class Received(StoredMessage, frozen=True):
     last_attempt: bool = False
     """Whether a nack makes it a dead letter."""
     original_outbox_id: str = ""
+    inherited_time_ms: int = 0
     """In a replay epoch, `outbox_id` without the epoch, as a later copy has it. Otherwise empty."""
 
 

@@ -210,6 +210,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             first_copy_time_ms=min(first_copy_ms, delivered.visible_time_ms),
             suspect=delivered.suspect,
             last_attempt=delivered.last_attempt,
+            inherited_time_ms=delivered.inherited_time_ms,
             cause=cause_text(group, sent_id or identifier, repair_ms) if group else "",
             derived_hash=_derived_hash(topic, record) if second_id else "",
         )

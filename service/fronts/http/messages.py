@@ -126,6 +126,7 @@ class ReceivedMessage(CheckedMessage):
     derived_hash: str
     last_attempt: bool
     original_outbox_id: str
+    inherited_time_ms: int
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:

@@ -9,7 +9,7 @@ import { mark } from "../tables/mark.js";
 import { RowWait, UNLIMITED_MS } from "../tables/row-wait.js";
 import { requireKey, requireTables } from "../tables/schema.js";
 import { type Session, sql } from "../tables/sql.js";
-import { mayHaveCopies, noteRejection, refuseIfRejected } from "./rejections.js";
+import { insertDeadLetterRows, refuseIfReturned } from "./dead-letter-rows.js";
 
 /** The broker recognizes the first two words. */
 const PRUNED = "inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it";
@@ -78,7 +78,7 @@ export class Inbox {
   /**
    * Inserts the inbox rows and locks the key. Returns undefined for a duplicate.
    *
-   * @throws Blocked, StaleDelivery, or Reject if the message's row may have been pruned, or its first copy was rejected
+   * @throws Blocked, StaleDelivery, or Reject if the message's row may have been pruned, or it has been a dead letter
    */
   async record(db: Session, message: Received, earlier: Reading, limits: Limits): Promise<Recorded | undefined> {
     const recorded = await this.#tables.record(db, message, limits);
@@ -95,7 +95,7 @@ export class Inbox {
     const insert = (id: string, offset: string) => this.#tables.insertIfMissing(db, message, id, offset, limits.wait);
     // A restore may have lost the row without the replay epoch, by which a later copy is recognized.
     if (message.originalOutboxId) await insert(message.originalOutboxId, outboxOffsetOf(message));
-    await refuseIfRejected(message, insert);
+    await refuseIfReturned(message, insert);
     return recorded;
   }
 
@@ -131,15 +131,15 @@ export class Inbox {
     if (message.keyHash) await this.database.write((db) => this.#tables.lockKey(db, message));
   }
 
-  /** Stores the rejection rows of a message, before it may become a dead letter. */
+  /** Stores the dead-letter rows of a message, before it may become a dead letter. */
   async noteDeadLetter(message: Received): Promise<void> {
-    if (!mayHaveCopies(message)) return;
+    if (!message.keyHash) return;
     try {
       await this.database.write((db) =>
-        noteRejection(message, (id, offset) => this.#tables.insertIfMissing(db, message, id, offset, OWN_WAIT)),
+        insertDeadLetterRows(message, (id, offset) => this.#tables.insertIfMissing(db, message, id, offset, OWN_WAIT)),
       );
     } catch (error) {
-      const problem = `A second copy of message ${message.id} would be applied, because its rejection was not stored`;
+      const problem = `The inbox could not record the dead letter ${message.id}, and would apply a copy of it`;
       this.problems.log("warn", `${problem}: ${describe(error)}`);
     }
   }

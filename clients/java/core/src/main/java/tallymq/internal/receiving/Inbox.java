@@ -86,7 +86,7 @@ final class Inbox {
      * @return the rest of the insert, to run before COMMIT, or nothing for a duplicate
      * @throws OwnRows.LockedException if another session holds one of the rows
      * @throws StaleDeliveryException if the delivery is stale
-     * @throws RejectException if the message's row may have been pruned, or its first copy became a dead letter
+     * @throws RejectException if the message's row may have been pruned, or it has been a dead letter
      */
     Optional<Sql.Step> record(Sql sql, OwnRows own, Received message, Deadline snapshotExpiry) throws SQLException {
         own.probe(() -> probes(sql, message));
@@ -120,7 +120,7 @@ final class Inbox {
             // A restore may have lost the row without the replay epoch, by which a later copy is recognized.
             rows.insertIfMissing(own, raw.getOriginalOutboxId(), message.outboxPlace(), message.timeMs());
         }
-        new Rejections(rows, own, message).refuseIfRejected();
+        new DeadLetterRows(rows, own, message).refuseIfReturned();
         return Optional.of(lateCheck(sql, message, recordedIn));
     }
 
@@ -209,11 +209,13 @@ final class Inbox {
         }
     }
 
-    /** Stores the rejection rows of a message, before it may become a dead letter. */
+    /** Stores the dead-letter rows of a message, before it may become a dead letter. */
     void noteDeadLetter(Received message) {
-        if (Rejections.mayHaveCopies(message)) {
-            database.update(
-                    sql -> new Rejections(new InboxRows(sql, group, topic), OwnRows.withoutLimit(sql), message).note());
+        if (message.isOrdered()) {
+            database.update(sql -> {
+                var rows = new InboxRows(sql, group, topic);
+                new DeadLetterRows(rows, OwnRows.withoutLimit(sql), message).note();
+            });
         }
     }
 

@@ -1,0 +1,105 @@
+"""A cluster that has not seen a message die delivers it again, after its key's later messages were applied."""
+
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from tallymq import Tally
+from tallymq.txn.consumption.failover import ROUND_TRIP_MS_MIN
+from tests.conformance.broker import Broker
+from tests.conformance.database import POSTGRESQL, Database
+from tests.conformance.faults import Link
+from tests.conformance.libraries import LIBRARIES, command_of
+from tests.conformance.program import Program
+from tests.conformance.rig import Rig
+from tests.conformance.second_copies import apply_only_shipped, expect_refused_copy
+from tests.support.nodes import Cluster
+from tests.support.restores import restore
+from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import WAIT_S, wait_for
+
+pytestmark = pytest.mark.needs_postgres
+IN_THE_SOAK = [pytest.param(*each.values, marks=[*each.marks, pytest.mark.soak]) for each in LIBRARIES[1:]]
+
+
+@pytest.fixture
+def stack(tmp_path):
+    with ExitStack() as made:
+        yield made
+
+
+@pytest.fixture
+def database(stack):
+    return stack.enter_context(Database(POSTGRESQL, stack.enter_context(POSTGRESQL.server()), "billing"))
+
+
+def site(stack, folder, name, library, database):
+    """Return a cluster, and a rig for it whose service has not started."""
+    cluster = stack.enter_context(Cluster.create(folder / name, node_count=1, settings={"cluster": name}))
+    cluster.start()
+    program = Program(command_of(library), folder / f"{name}.log")
+    stack.callback(program.kill)
+    targets = (cluster.addresses, f"127.0.0.1:{database.server.port}")
+    links = [Link(stack.enter_context(TcpProxy(target))) for target in targets]
+    broker = Broker(stack.enter_context(Tally(cluster.url)), None, database.name)
+    broker.allow_attempts(1)
+    return cluster, Rig(program, broker, database, *links)
+
+
+def let_paid_die(cluster, rig):
+    rig.start(node=cluster.addresses)
+    rig.drain(apply_only_shipped)
+    rig.stop()
+
+
+@pytest.mark.parametrize("library", ["Python", *IN_THE_SOAK])
+def test_a_dead_letter_that_was_unfinished_in_the_backup_is_not_applied(library, stack, database, tmp_path):
+    cluster, rig = site(stack, tmp_path, "paris", library, database)
+    broker = rig.broker
+    broker.send("paid", "shipped", key="order")
+    broker.admin.create_backup(tmp_path / "backups")
+    let_paid_die(cluster, rig)
+    restore(cluster, tmp_path / "backups")
+
+    rig.start(node=cluster.addresses)
+    rig.drain()
+
+    rig.expect_handled("shipped", dead=("paid",))
+    expect_refused_copy(rig, "paid")
+
+
+def test_a_reset_delivers_a_message_of_the_backup_that_has_died_since_the_restore(stack, database, tmp_path):
+    cluster, rig = site(stack, tmp_path, "paris", "Python", database)
+    broker = rig.broker
+    broker.send("paid")
+    broker.admin.create_backup(tmp_path / "backups")
+    restore(cluster, tmp_path / "backups")
+    let_paid_die(cluster, rig)
+
+    broker.admin.reset_group(broker.group, broker.incoming, to="earliest")
+    rig.start(node=cluster.addresses)
+    rig.drain()
+
+    rig.expect_handled("paid")
+
+
+@pytest.mark.parametrize("dies_in", ["paris", pytest.param("tokyo", marks=pytest.mark.soak)])
+def test_a_dead_letter_of_one_site_is_not_applied_at_the_other(dies_in, stack, database, tmp_path):
+    sites = {name: site(stack, tmp_path, name, "Python", database) for name in ("paris", "tokyo")}
+    paris, tokyo = sites.values()
+    for (source, _), (_, target) in ((paris, tokyo), (tokyo, paris)):
+        target.broker.admin.create_mirror("other", servers=source.addresses, topics=[target.broker.incoming])
+    sender = paris[1].broker
+    sender.send("paid", "shipped", key="order")
+    old_s = time.time() + ROUND_TRIP_MS_MIN / 1_000
+    wait_for("the copies", lambda: tokyo[1].broker.lag() == 2, WAIT_S)
+    let_paid_die(*sites.pop(dies_in))
+    if dies_in == "tokyo":
+        wait_for("the least time of a failover and a failback", lambda: time.time() > old_s, WAIT_S)
+
+    ((cluster, rig),) = sites.values()
+    rig.start(node=cluster.addresses)
+    rig.drain()
+
+    rig.expect_handled("shipped", dead=("paid",))
