@@ -53,7 +53,7 @@ func (in *inbox[Tx]) noteDeadLetter(ctx context.Context, m *Delivery) {
 
 // refuseIfReturned rejects a dead letter that has returned. The message had no inbox row.
 func (in *inbox[Tx]) refuseIfReturned(ctx context.Context, conn tables.Conn, m *Delivery) error {
-	if m.FencingToken == 0 || m.firstCopyMs == 0 && m.batch.InheritedTimeMs == 0 {
+	if m.FencingToken == 0 || m.batch.Redriven || m.outboxID == "" && m.batch.InheritedTimeMs == 0 {
 		return nil
 	}
 	// An insert is the test, because a SELECT would take MySQL's snapshot.

@@ -292,7 +292,12 @@ class Consumer:
 
     async def _fail(self, worker: Worker, work: Work, error: Exception) -> None:
         if isinstance(error, Reject) or (work.message.last_attempt and not isinstance(error, StaleAttempt)):
-            await worker.note_dead_letter(work.message)
+            # Otherwise the buffer might give the message back meanwhile, and its attempt would not count.
+            work.running = True
+            try:
+                await worker.note_dead_letter(work.message)
+            finally:
+                work.running = False
         with worker.in_span_of(work.message):
             self._buffer.settle(work, _nack_for(work.message, error), error)
         if isinstance(error, Reject):
@@ -328,11 +333,12 @@ class Consumer:
         loop = self._cluster.loop
         slow = loop.call_later(self._spec.lease_ms / 1000, self._on_lease_overrun, worker, works[0], slot)
         try:
+            for work in works:
+                if work.message.last_attempt and (work.suspect or work.message.attempt > 1):
+                    # If it kills the process, it becomes a dead letter without a nack.
+                    await worker.note_dead_letter(work.message)
             if works[0].suspect:
                 await self._require_free_rows(worker, works[0])
-                if works[0].message.last_attempt:
-                    # If it kills this process too, it becomes a dead letter without a nack.
-                    await worker.note_dead_letter(works[0].message)
                 await self._buffer.extend(works[0].shard, works, begin_attempt=True)
                 check_wanted()
             began = monotonic()

@@ -1,6 +1,6 @@
 """Keeps a dead letter that returns by itself from being applied after later messages of its key.
 
-A dead letter has no inbox row. So it would pass for a new message when a resend or an upstream repair publishes a copy,
+A dead letter has no inbox row. So it would pass for a new message when an outbox or a handler publishes a copy,
 or when a restored cluster or another site delivers it again. On a key-ordered topic it therefore leaves two
 *dead-letter rows* in the inbox. The *shared* row stops its returns. Its *own* row lets a reset deliver it again, in the
 cluster that has seen it die.
@@ -20,6 +20,8 @@ from tallymq.proto.headers import REJECTED_BEFORE
 from tallymq.types import Message, Reject
 
 REASON = f"{REJECTED_BEFORE}: it has been a dead letter, and later messages of its key may have been applied since"
+NO_OFFSET = -1
+"""The offset of a dead-letter row. Pruning judges a row with a negative offset by its time alone."""
 
 
 class RejectedBefore(Reject):
@@ -27,11 +29,11 @@ class RejectedBefore(Reject):
 
 
 class _Place(NamedTuple):
-    """The values of a dead-letter row. Pruning judges a row with a negative offset by its time alone."""
+    """The values of a dead-letter row."""
 
     topic: str
     queue: int
-    offset: int = -1
+    offset: int = NO_OFFSET
 
 
 def note(dialect: str, rows: InboxRows, message: Message) -> Plain:
@@ -45,8 +47,9 @@ def note(dialect: str, rows: InboxRows, message: Message) -> Plain:
 
 
 def possible_returns(messages: Sequence[Message]) -> list[Message]:
-    """Return the messages that `refuse` must test."""
-    return [each for each in messages if each.attempt_token and (each.first_copy_time_ms or each.inherited_time_ms)]
+    """Return the messages that `refuse` must test. A sender whose database has lost commits marks no copy as such."""
+    unasked = (each for each in messages if each.attempt_token and not each.repeat.is_redriven)
+    return [each for each in unasked if each.outbox_id or each.inherited_time_ms]
 
 
 def refuse(dialect: str, rows: InboxRows, messages: Sequence[Message], *, is_batch: bool) -> Plain:

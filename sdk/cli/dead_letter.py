@@ -250,7 +250,10 @@ class _Removal:
             unknown = _not_found(self.group, self.topic, missing, self.reason)
             raise replace(unknown, exit=Exit.PARTLY_DONE, definite=None) if count else unknown
         if left_out and not (self.skip_overtaken or self.dry_run):
-            hint = "If they add something, repeat with --include-overtaken. If they replace a state, delete them."
+            hint = (
+                "If they add something, repeat with --include-overtaken. If they replace a state, do that by --id for "
+                "those that still have their key's latest state, and delete the others."
+            )
             raise Failure(Exit.PARTLY_DONE, f"{left_out:,} of the dead letters stayed.", hint=hint)
 
     @property

@@ -39,14 +39,14 @@ def a_resent_dead_letter_is_not_applied_after_its_keys_later_messages(rig: Rig) 
 
 
 @scenario("returning-dead-letters")
-def a_repair_does_not_bring_back_a_dead_letter_but_a_reset_does(rig: Rig) -> None:
+def an_unmarked_copy_does_not_bring_back_a_dead_letter_but_a_reset_does(rig: Rig) -> None:
     broker = rig.broker
     broker.allow_attempts(1)
     rig.start()
-    send_as_repaired_handler(rig, "paid", first_copy_time_ms=1)
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=0)
     broker.send("shipped", key="k")
     rig.drain(apply_only_shipped)
-    send_as_repaired_handler(rig, "paid", first_copy_time_ms=1)
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=0)
     rig.drain()
     rig.expect_handled("shipped", dead=("paid",))
     expect_refused_copy(rig, "paid")

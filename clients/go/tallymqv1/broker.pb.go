@@ -1880,9 +1880,11 @@ type ReceivedMessage struct {
 	// Set in a replay epoch: `outbox_id` without the epoch. An inbox that applies the message stores this row too, if it
 	// lacks it, because a later copy comes without the epoch.
 	OriginalOutboxId string `protobuf:"bytes,25,opt,name=original_outbox_id,json=originalOutboxId,proto3" json:"original_outbox_id,omitempty"`
-	// On a key-ordered topic, not 0 if the group may have finished it before a restore or at another site. An inbox then
-	// tests whether it has been a dead letter.
-	InheritedTimeMs int64  `protobuf:"varint,26,opt,name=inherited_time_ms,json=inheritedTimeMs,proto3" json:"inherited_time_ms,omitempty"`
+	// On a key-ordered topic, not 0 if the group may have finished it before a restore or at another site.
+	InheritedTimeMs int64 `protobuf:"varint,26,opt,name=inherited_time_ms,json=inheritedTimeMs,proto3" json:"inherited_time_ms,omitempty"`
+	// An inbox must test whether it has been a dead letter. Set on a key-ordered topic if it has an `outbox_id` or an
+	// `inherited_time_ms`, and was not redriven.
+	MayHaveReturned bool   `protobuf:"varint,27,opt,name=may_have_returned,json=mayHaveReturned,proto3" json:"may_have_returned,omitempty"`
 	Origin          string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"` // The cluster that a mirror copied it from; empty if it was published here.
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -2098,6 +2100,13 @@ func (x *ReceivedMessage) GetInheritedTimeMs() int64 {
 		return x.InheritedTimeMs
 	}
 	return 0
+}
+
+func (x *ReceivedMessage) GetMayHaveReturned() bool {
+	if x != nil {
+		return x.MayHaveReturned
+	}
+	return false
 }
 
 func (x *ReceivedMessage) GetOrigin() string {
@@ -2698,7 +2707,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\x12\x1e\n" +
 	"\vmax_per_key\x18\x0e \x01(\rR\tmaxPerKeyJ\x04\b\f\x10\r\"G\n" +
 	"\fReceiveReply\x127\n" +
-	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\x8e\a\n" +
+	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xba\a\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -2726,7 +2735,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\fderived_hash\x18\x17 \x01(\tR\vderivedHash\x12!\n" +
 	"\flast_attempt\x18\x18 \x01(\bR\vlastAttempt\x12,\n" +
 	"\x12original_outbox_id\x18\x19 \x01(\tR\x10originalOutboxId\x12*\n" +
-	"\x11inherited_time_ms\x18\x1a \x01(\x03R\x0finheritedTimeMs\x12\x17\n" +
+	"\x11inherited_time_ms\x18\x1a \x01(\x03R\x0finheritedTimeMs\x12*\n" +
+	"\x11may_have_returned\x18\x1b \x01(\bR\x0fmayHaveReturned\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -120,6 +120,7 @@ class Received(StoredMessage, frozen=True):
     """Whether a nack makes it a dead letter."""
     original_outbox_id: str = ""
     inherited_time_ms: int = 0
+    may_have_returned: bool = False
     """In a replay epoch, `outbox_id` without the epoch, as a later copy has it. Otherwise empty."""
 
 

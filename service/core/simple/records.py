@@ -211,6 +211,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             suspect=delivered.suspect,
             last_attempt=delivered.last_attempt,
             inherited_time_ms=delivered.inherited_time_ms,
+            may_have_returned=is_ordered and delivered.redrive is None and bool(sent_id or delivered.inherited_time_ms),
             cause=cause_text(group, sent_id or identifier, repair_ms) if group else "",
             derived_hash=_derived_hash(topic, record) if second_id else "",
         )

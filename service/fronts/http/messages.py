@@ -127,6 +127,7 @@ class ReceivedMessage(CheckedMessage):
     last_attempt: bool
     original_outbox_id: str
     inherited_time_ms: int
+    may_have_returned: bool
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:
@@ -185,12 +186,14 @@ def delivery_headers(message: Received) -> dict[str, str]:
     headers = {
         "Tallymq-" + name.replace("_", "-").title(): _escaped(str(value))
         for name, value in fields_of(message).items()
-        if name not in ("body", "headers", "suspect", "last_attempt") and value != ""
+        if name not in ("body", "headers", "suspect", "last_attempt", "may_have_returned") and value != ""
     }
     if message.suspect:
         headers["Tallymq-Suspect"] = "true"
     if message.last_attempt:
         headers["Tallymq-Last-Attempt"] = "true"
+    if message.may_have_returned:
+        headers["Tallymq-May-Have-Returned"] = "true"
     attributes = cloud_events.attributes_of(message)
     for name, value in message.headers.items():
         is_attribute = name.startswith(cloud_events.PREFIX) and attributes.get(name[3:]) == value

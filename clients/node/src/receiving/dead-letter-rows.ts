@@ -27,8 +27,7 @@ export async function insertDeadLetterRows(message: Received, insert: Insert): P
  * @throws Reject for a dead letter that has returned
  */
 export async function refuseIfReturned(message: Received, insert: Insert): Promise<void> {
-  const mayHaveReturned = Number(message.firstCopyTimeMs) !== 0 || Number(message.inheritedTimeMs) !== 0;
-  if (!message.keyHash || !mayHaveReturned) return;
+  if (!message.mayHaveReturned) return;
   if (await insertRow(sharedName(message), insert)) return;
   if (await insertRow(ownName(message), insert)) throw new Reject(REASON);
 }

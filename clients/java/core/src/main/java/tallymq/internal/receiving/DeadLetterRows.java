@@ -39,9 +39,7 @@ record DeadLetterRows(InboxRows rows, OwnRows own, Received message) {
      * @throws RejectException for a dead letter that has returned
      */
     void refuseIfReturned() throws SQLException {
-        ReceivedMessage raw = message.raw();
-        boolean mayHaveReturned = raw.getFirstCopyTimeMs() != 0 || raw.getInheritedTimeMs() != 0;
-        if (message.isOrdered() && mayHaveReturned && !insert(sharedName()) && insert(ownName())) {
+        if (message.raw().getMayHaveReturned() && !insert(sharedName()) && insert(ownName())) {
             throw new RejectException(REASON);
         }
     }
