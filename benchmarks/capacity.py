@@ -9,7 +9,6 @@ predictions are scaled to those cores. A rate is valid only if the nodes were bu
 """
 
 import argparse
-import io
 import json
 import os
 import statistics
@@ -169,7 +168,10 @@ def compare_rates(seconds: int) -> float:
     with new_cluster() as cluster:
         warm_up(cluster)
         calibration = bench(cluster, *CALIBRATION, seconds)
-        speed = sources.from_bench(io.BytesIO(json.dumps(calibration).encode()))
+        with tempfile.NamedTemporaryFile() as file:
+            file.write(json.dumps(calibration).encode())
+            file.seek(0)
+            speed = sources.from_bench(file)
         slowdown = speed.slowdown * NODES / len(NODE_CORES)
         print(f"calibration: {calibration['server_cpu_us']} us per transaction, {speed.slowdown:.2f} x the reference")
         print("\nmessages/s           predicted      real  error   CPU us: predicted   real  error  nodes busy  others")

@@ -167,8 +167,8 @@ class Programs:
             return [node, program]
         package = self._root / "clients/node"
         if not (stamp := self._output / "node.done").exists():
-            (package / "node_modules").unlink(missing_ok=True)
-            (package / "node_modules").symlink_to(nodejs.PACKAGE / "node_modules")
+            # The commit may need a package that this tree has dropped.
+            toolchains.install_npm(package)
             toolchains.run(package, "npm", "run", "build")
             stamp.touch()
         # A program imports the package that it lies in.
