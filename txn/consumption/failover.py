@@ -14,8 +14,7 @@ from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import AdvanceGroup
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Done, LeasedSpan, Rejection
-from tallymq.txn.model.state import CursorState, QueueState
-from tallymq.txn.queries.epoch import EpochState
+from tallymq.txn.model.state import CursorState, EpochState, QueueState
 
 ROUND_TRIP_MS_MIN = 5_000
 """A group cannot fail over to another site and back in less time."""

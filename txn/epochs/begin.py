@@ -14,12 +14,12 @@ from tallymq.txn.metadata import webhook
 from tallymq.txn.metadata.versioning import raise_version
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import DropMqttServer, RaiseVersion
-from tallymq.txn.model.state import CursorState
+from tallymq.txn.model.state import CursorState, EpochStart, EpochState
 from tallymq.txn.model.types import REFUNDS_VERSION, TIME_STEPS_VERSION
 from tallymq.txn.mqtt.layout import SERVERS, Server, last_number
 from tallymq.txn.mqtt.sessions import drop_server
 from tallymq.txn.queries.cross_shard import recorded_version
-from tallymq.txn.queries.epoch import STARTS_MAX, EpochStart, EpochState, epoch_of, epoch_starts, inherited_total
+from tallymq.txn.queries.epoch import STARTS_MAX, epoch_of, epoch_starts, inherited_total
 
 COUNTED_GAP_MS_MAX = 86_400_000
 """Up to this age, data from before jumps keeps its version. The gap then counts, as an outage does on that version."""

@@ -4,30 +4,11 @@ from collections.abc import Collection, Sequence
 
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.types import Struct, View
+from tallymq.txn.model.state import EpochStart, EpochState
+from tallymq.txn.model.types import View
 
 STARTS_MAX = 64
 """The most epochs that are remembered."""
-
-
-class EpochStart(Struct, frozen=True):
-    """An epoch, and the time of the last entry that survived into it. `end_ms` is 0 if that is unknown.
-
-    A backup holds all shards at one instant. A recovery cuts each at another point, so it also has `shard_ends_ms`.
-    """
-
-    epoch: int
-    end_ms: int = 0
-    shard_ends_ms: tuple[int, ...] = ()
-
-
-class EpochState(Struct, frozen=True):
-    """The epoch, in Unix milliseconds, and the index after which the shard's log continues in it."""
-
-    epoch: int = 0
-    base_index: int = 0
-    starts: tuple[EpochStart, ...] = ()
-    """In the metadata shard: the epochs that the data has passed through, oldest first. No command reads them."""
 
 
 def epoch_state(view: View) -> EpochState:

@@ -16,8 +16,7 @@ from tallymq.txn.messages.queue import offset_at
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.mirror import Checkpoint, MirrorPosition
-from tallymq.txn.model.state import DelayedState, QueueEntry, QueueState
-from tallymq.txn.queries.epoch import EpochState
+from tallymq.txn.model.state import DelayedState, EpochState, QueueEntry, QueueState
 
 Stream = dict[int, QueueState]
 

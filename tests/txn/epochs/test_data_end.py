@@ -1,6 +1,7 @@
 """From which time on a cluster may lack what a sender has stored."""
 
-from tallymq.txn.queries.epoch import EpochStart, data_end_ms
+from tallymq.txn.model.state import EpochStart
+from tallymq.txn.queries.epoch import data_end_ms
 
 RESTORE = EpochStart(epoch=200, end_ms=100)
 LATER_RESTORE = EpochStart(epoch=400, end_ms=300)

@@ -15,9 +15,9 @@ from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.mirror import Checkpoint, Copy, Origin
 from tallymq.txn.model.outcomes import Done, Rejection
+from tallymq.txn.model.state import EpochState
 from tallymq.txn.model.types import Identity
 from tallymq.txn.queries import lookup, mirror_groups, mirror_stream
-from tallymq.txn.queries.epoch import EpochState
 from tests.support.txn.commands import batch
 from tests.support.view import Shard
 
