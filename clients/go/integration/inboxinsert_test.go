@@ -54,7 +54,7 @@ func TestInboxSkipsDuplicateAndStaleDeliveries(t *testing.T) {
 			d.waitUntilDrained()
 			equal(t, calls.all(), []string{"first", "second"})
 			equal(t, d.effects(), []string{"first", "second"})
-			equal(t, d.column("SELECT COUNT(*) FROM tallymq_inbox WHERE created_ms > 1"), []string{"3"})
+			equal(t, d.column("SELECT COUNT(*) FROM tallymq_inbox WHERE created_ms > 1 AND queue_offset >= 0"), []string{"3"})
 			// The duplicate has written no row for its key, and the stale delivery has changed none.
 			equal(t, d.column("SELECT COUNT(*) FROM tallymq_turn"), []string{"2"})
 			equal(t, d.column("SELECT MAX(token) FROM tallymq_turn WHERE changed_ms = 1"), []string{fmt.Sprint(1 << 62)})

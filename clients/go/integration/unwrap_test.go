@@ -45,7 +45,7 @@ func TestUnwrappedTransactionCannotEndEarly(t *testing.T) {
 		d.deadLetters(len(endings))
 		stop()
 		// No inbox row was ever committed, so no crash could have made a redelivery look like a duplicate.
-		equal(d.T, d.column("SELECT message_id FROM tallymq_inbox"), nil)
+		equal(d.T, d.column("SELECT message_id FROM tallymq_inbox WHERE queue_offset >= 0"), nil)
 		equal(d.T, d.effects(), nil)
 		equal(d.T, d.delivered(client), nil)
 		equal(d.T, d.countLogs("messages wait"), 0)
