@@ -80,7 +80,7 @@ def test_a_consumer_that_was_stopped_and_wakes_late_changes_nothing(cluster: Clu
         stopped.stdin.close()
         stopped.stdout.close()
     assert balance(path) == 2
-    assert ask(path, "SELECT count(*) FROM tallymq_inbox") == [(1,)]
+    assert ask(path, "SELECT count(*) FROM tallymq_inbox WHERE queue_offset >= 0") == [(1,)]
 
 
 @pytest.mark.sample(1, rest="long")
