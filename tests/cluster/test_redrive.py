@@ -28,7 +28,7 @@ async def test_ten_thousand_dead_letters_are_each_requeued_once_and_within_the_r
             cancelled = await tally.publish("jobs", b"never", key="k", delay=timedelta(days=300))
 
             redrive = asyncio.create_task(tally.admin.redrive_dead_letters("workers", "jobs", rate=RATE))
-            while (status := await tally.admin.describe_topic("jobs")).messages < COUNT * 3 // 2:
+            while (status := await tally.admin.describe_topic("jobs")).queues[0].redriven < COUNT // 2:
                 await asyncio.wait([redrive], timeout=0.05)
                 assert not redrive.done() or redrive.result() == COUNT
             cluster.node(status.queues[0].leader).kill()
@@ -40,7 +40,7 @@ async def test_ten_thousand_dead_letters_are_each_requeued_once_and_within_the_r
                 again.append((message.id, message.attempt, message.visible_time.timestamp()))
                 message.ack()
             assert sorted(each[:2] for each in again) == sorted((receipt.id, 1) for receipt in receipts)
-            assert (await tally.admin.describe_topic("jobs")).messages == 2 * COUNT
+            assert (await tally.admin.describe_topic("jobs")).queues[0].redriven == COUNT
             assert await tally.admin.list_dead_letters("workers", "jobs") == []
 
     # The shard's own timestamps bound every interval. A slow machine only lowers the rate. One page may start an
