@@ -7,6 +7,7 @@ import dataclasses
 import inspect
 import re
 import typing
+from annotationlib import Format
 from collections.abc import Iterator
 from importlib import import_module
 
@@ -167,6 +168,6 @@ def keywords(function: typing.Callable[..., object]) -> list[str]:
     """Return the arguments that a caller may leave out, or must name."""
     return [
         each.name
-        for each in inspect.signature(function).parameters.values()
+        for each in inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values()
         if each.kind is each.KEYWORD_ONLY or each.default is not each.empty
     ]

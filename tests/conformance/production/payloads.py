@@ -103,7 +103,9 @@ def each_field_of_a_message_arrives(rig: Rig) -> None:
     (message,) = rig.broker.stored(topic)
     expect("the key", message.key, "k")
     expect("the tag", message.tag, "paid")
-    expect("the headers", dict(message.headers), {"content-type": "application/json", **fields["headers"]})
+    # An earlier scenario may have set up tracing, which lasts as long as the program.
+    headers = {name: value for name, value in message.headers.items() if name != "traceparent"}
+    expect("the headers", headers, {"content-type": "application/json", **fields["headers"]})
     expect("the priority", message.priority, 7)
     assert message.visible_time_ms >= fields["deliver_at_ms"], "the message has come before its time"
     for key in fields["search_keys"]:
