@@ -40,7 +40,9 @@ async def test_ten_thousand_dead_letters_are_each_requeued_once_and_within_the_r
                 again.append((message.id, message.attempt, message.visible_time.timestamp()))
                 message.ack()
             assert sorted(each[:2] for each in again) == sorted((receipt.id, 1) for receipt in receipts)
-            assert (await tally.admin.describe_topic("jobs")).queues[0].redriven == COUNT
+            status = await tally.admin.describe_topic("jobs")
+            assert status.messages == COUNT
+            assert status.queues[0].redriven == COUNT
             assert await tally.admin.list_dead_letters("workers", "jobs") == []
 
     # The shard's own timestamps bound every interval. A slow machine only lowers the rate. One page may start an

@@ -55,6 +55,8 @@ func TestInboxSkipsDuplicateAndStaleDeliveries(t *testing.T) {
 			equal(t, calls.all(), []string{"first", "second"})
 			equal(t, d.effects(), []string{"first", "second"})
 			equal(t, d.column("SELECT COUNT(*) FROM tallymq_inbox WHERE created_ms > 1 AND queue_offset >= 0"), []string{"3"})
+			// The other rows are the dead letter's two.
+			equal(t, d.column("SELECT queue_offset FROM tallymq_inbox WHERE queue_offset < 0"), []string{"-1", "-1"})
 			// The duplicate has written no row for its key, and the stale delivery has changed none.
 			equal(t, d.column("SELECT COUNT(*) FROM tallymq_turn"), []string{"2"})
 			equal(t, d.column("SELECT MAX(token) FROM tallymq_turn WHERE changed_ms = 1"), []string{fmt.Sprint(1 << 62)})

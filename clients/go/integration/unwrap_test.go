@@ -46,6 +46,8 @@ func TestUnwrappedTransactionCannotEndEarly(t *testing.T) {
 		stop()
 		// No inbox row was ever committed, so no crash could have made a redelivery look like a duplicate.
 		equal(d.T, d.column("SELECT message_id FROM tallymq_inbox WHERE queue_offset >= 0"), nil)
+		// Each of the five dead letters has its two rows.
+		equal(d.T, d.column("SELECT COUNT(*) FROM tallymq_inbox WHERE queue_offset < 0"), []string{"10"})
 		equal(d.T, d.effects(), nil)
 		equal(d.T, d.delivered(client), nil)
 		equal(d.T, d.countLogs("messages wait"), 0)

@@ -81,6 +81,8 @@ def test_a_consumer_that_was_stopped_and_wakes_late_changes_nothing(cluster: Clu
         stopped.stdout.close()
     assert balance(path) == 2
     assert ask(path, "SELECT count(*) FROM tallymq_inbox WHERE queue_offset >= 0") == [(1,)]
+    # The other rows are the dead letter's two.
+    assert ask(path, "SELECT queue_offset FROM tallymq_inbox WHERE queue_offset < 0") == [(-1,), (-1,)]
 
 
 @pytest.mark.sample(1, rest="long")
