@@ -2,6 +2,7 @@
 
 import hashlib
 import re
+from typing import Protocol
 
 import xxhash
 
@@ -33,7 +34,24 @@ REPAIR_HELD = "repair held"
 """The same for a message whose handler would send something twice. The state machine knows this text too."""
 REJECTED_BEFORE = "rejected before"
 """Begins the reason of a dead letter that has returned. The topic may not show what has overtaken it."""
+SKIPPED_BEFORE = "skipped before"
+"""The same for a message that has returned from before its group's skip horizon."""
+UNRECORDED = " (not recorded in the inbox)"
+"""Ends the reason of a dead letter that has no dead-letter rows. The state machine knows this text too."""
 _NUMBER = re.compile(r"[0-9a-f]{32}")
+
+
+class _Times(Protocol):
+    """The times of a delivery."""
+
+    @property
+    def visible_time_ms(self) -> int: ...
+    @property
+    def inherited_time_ms(self) -> int: ...
+    @property
+    def skip_horizon_ms(self) -> int: ...
+    @property
+    def replay_epoch(self) -> int: ...
 
 
 def header_of(record: messaging_pb2.Record, name: str) -> str:
@@ -69,6 +87,15 @@ def repair_time_ms(topic: str, record: messaging_pb2.Record) -> int:
 def first_copy_time_ms(topic: str, record: messaging_pb2.Record) -> int:
     """Return the time of a first copy if a repair or a resend has sent the record again, and otherwise 0."""
     return repair_time_ms(topic, record) or record.first_copy_time_ms
+
+
+def returning_time_ms(delivery: _Times, record: messaging_pb2.Record, first_copy_ms: int) -> int:
+    """Return the time by which a skip horizon judges a key-ordered message that was not redriven, or 0 if none does."""
+    # The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
+    is_wanted = delivery.visible_time_ms <= delivery.skip_horizon_ms
+    if is_wanted or delivery.replay_epoch or record.resent_by_hand:
+        return 0
+    return first_copy_ms or (delivery.visible_time_ms if delivery.inherited_time_ms else 0)
 
 
 def outbox_id(topic: str, record: messaging_pb2.Record) -> str:

@@ -35,7 +35,7 @@ LEASE_RESULT_OK: LeaseResult
 LEASE_RESULT_LOST: LeaseResult
 
 class Record(_message.Message):
-    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes", "database", "database_server", "database_instance", "first_copy_time_ms")
+    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes", "database", "database_server", "database_instance", "first_copy_time_ms", "resent_by_hand")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TAG_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
@@ -49,6 +49,7 @@ class Record(_message.Message):
     DATABASE_SERVER_FIELD_NUMBER: _ClassVar[int]
     DATABASE_INSTANCE_FIELD_NUMBER: _ClassVar[int]
     FIRST_COPY_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    RESENT_BY_HAND_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     tag: str
     keys: _containers.RepeatedScalarFieldContainer[str]
@@ -62,7 +63,8 @@ class Record(_message.Message):
     database_server: int
     database_instance: int
     first_copy_time_ms: int
-    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ..., database: _Optional[int] = ..., database_server: _Optional[int] = ..., database_instance: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ...) -> None: ...
+    resent_by_hand: bool
+    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ..., database: _Optional[int] = ..., database_server: _Optional[int] = ..., database_instance: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ..., resent_by_hand: bool = ...) -> None: ...
 
 class Header(_message.Message):
     __slots__ = ("name", "value")
@@ -617,7 +619,7 @@ class SubscribeReply(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., heartbeat: bool = ..., handler_conflict: _Optional[_Union[HandlerConflict, _Mapping]] = ...) -> None: ...
 
 class Delivery(_message.Message):
-    __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "last_attempt", "inherited_time_ms", "origin")
+    __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "last_attempt", "inherited_time_ms", "skip_horizon_ms", "origin")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -641,6 +643,7 @@ class Delivery(_message.Message):
     SKIP_HELD_FIELD_NUMBER: _ClassVar[int]
     LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     INHERITED_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    SKIP_HORIZON_MS_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     topic: str
     queue: int
@@ -665,8 +668,9 @@ class Delivery(_message.Message):
     skip_held: bool
     last_attempt: bool
     inherited_time_ms: int
+    skip_horizon_ms: int
     origin: str
-    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[_Union[RecordBatch, _Mapping]] = ..., ordered_by_key: bool = ..., suspect: bool = ..., refundable: bool = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., repair_time_ms: _Optional[int] = ..., skip_held: bool = ..., last_attempt: bool = ..., inherited_time_ms: _Optional[int] = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[_Union[RecordBatch, _Mapping]] = ..., ordered_by_key: bool = ..., suspect: bool = ..., refundable: bool = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., repair_time_ms: _Optional[int] = ..., skip_held: bool = ..., last_attempt: bool = ..., inherited_time_ms: _Optional[int] = ..., skip_horizon_ms: _Optional[int] = ..., origin: _Optional[str] = ...) -> None: ...
 
 class FetchRequest(_message.Message):
     __slots__ = ("consumer_group", "topic", "consumer", "records_max", "record_bytes_max", "wait_ms", "lease_ms", "start_at", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where")

@@ -17,6 +17,14 @@ import (
 var errRejectedBefore = errors.New("rejected before: it has been a dead letter, and later messages of its key may " +
 	"have been applied since")
 
+// unrecordedEnding ends the reason of a dead letter that has no dead-letter rows. The broker recognizes it.
+const unrecordedEnding = " (not recorded in the inbox)"
+
+// unrecorded is the failure of such a dead letter.
+type unrecorded struct{ error }
+
+func (e unrecorded) Unwrap() error { return e.error }
+
 func (m *Delivery) sharedRowName() string { return cmp.Or(m.outboxID, m.inboxID) }
 
 // ownRowName differs in each epoch of the cluster, and at each site.
@@ -29,10 +37,11 @@ func (m *Delivery) isFinalFailure(ctx context.Context, err error) bool {
 	return err != nil && !isInconclusive(ctx, err) && (m.LastAttempt || verdictOf(err).deadLetter)
 }
 
-// noteDeadLetter stores the dead-letter rows of a message, before it may become a dead letter.
-func (in *inbox[Tx]) noteDeadLetter(ctx context.Context, m *Delivery) {
+// noteDeadLetter stores the dead-letter rows of a message, before it may become a dead letter. It reports false if that
+// fails.
+func (in *inbox[Tx]) noteDeadLetter(ctx context.Context, m *Delivery) bool {
 	if m.FencingToken == 0 {
-		return
+		return true
 	}
 	err := in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
 		if isFirst, err := in.insertDeadLetterRow(ctx, conn, m, m.sharedRowName()); !isFirst {
@@ -46,9 +55,9 @@ func (in *inbox[Tx]) noteDeadLetter(ctx context.Context, m *Delivery) {
 		return err
 	})
 	if err != nil && ctx.Err() == nil {
-		in.store.client.log.Warn("tallymq: the inbox could not record a dead letter, and would apply a copy of it",
-			"id", m.ID, "error", err)
+		in.store.client.log.Warn("tallymq: the inbox could not record a dead letter", "id", m.ID, "error", err)
 	}
+	return err == nil
 }
 
 // refuseIfReturned rejects a dead letter that has returned. The message had no inbox row.

@@ -94,7 +94,11 @@ func (r *reporter) add(message leased, err error) {
 	default:
 		decided := verdictOf(err)
 		f := failure{reason: err.Error(), delay: decided.delay, deadLetter: decided.deadLetter, keepsAttempt: decided.keepsAttempt}
-		f.reason = strings.ToValidUTF8(f.reason[:min(len(f.reason), reasonBytesMax)], "")
+		var ending string
+		if _, isUnrecorded := errors.AsType[unrecorded](err); isUnrecorded {
+			ending = unrecordedEnding
+		}
+		f.reason = strings.ToValidUTF8(f.reason[:min(len(f.reason), reasonBytesMax-len(ending))], "") + ending
 		if r.queued.failed == nil {
 			r.queued.failed = map[failure][]leased{}
 		}

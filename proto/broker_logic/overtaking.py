@@ -27,7 +27,7 @@ import xxhash
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.filters import passes
-from tallymq.proto.headers import REJECTED_BEFORE
+from tallymq.proto.headers import REJECTED_BEFORE, SKIPPED_BEFORE
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.dead_letter import record_at
@@ -41,7 +41,7 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import DeadLetterInfo, TopicInfo
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.state import CursorState, DeadState, GroupState, QueueEntry, QueueState
+from tallymq.txn.model.state import CursorState, DeadState, EpochState, GroupState, QueueEntry, QueueState
 from tallymq.txn.model.types import PRIORITIES, Overtaken, Reference, Struct, View
 from tallymq.txn.queries import stored
 
@@ -98,6 +98,8 @@ class _Letter:
     origin: _Position | None
     """None for a letter that was redriven before, until the search for its origin has ended."""
     is_origin_removed: bool = False
+    epoch_ms: int = 0
+    """For a key-ordered dead letter, when the cluster was last restored. That may have lost what has overtaken it."""
 
 
 class _Message(NamedTuple):
@@ -183,7 +185,7 @@ class Check[Item: (DeadLetterInfo, Finished) = DeadLetterInfo]:
 
     def _load(self, index: int, info: DeadLetterInfo | Finished) -> None:
         """Look up a letter's key and position. A letter that is gone or cannot be read keeps the verdict UNKNOWN."""
-        if isinstance(info, DeadLetterInfo) and info.reason.startswith(REJECTED_BEFORE):
+        if isinstance(info, DeadLetterInfo) and info.reason.startswith((REJECTED_BEFORE, SKIPPED_BEFORE)):
             # So does one that has returned. What overtook it may precede this copy, or be lost with the cluster.
             return
         queues = self._queues
@@ -200,7 +202,10 @@ class Check[Item: (DeadLetterInfo, Finished) = DeadLetterInfo]:
         position = _position(info.queue, entry, info.offset, record)
         origin = position if entry.redrive is None else None
         identity = source.instance, source.sequence, source.first_position + record
-        self._letters[index] = _Letter(identity, key_hash, queues.homes(key_hash, info.queue), position, origin)
+        letter = _Letter(identity, key_hash, queues.homes(key_hash, info.queue), position, origin)
+        if isinstance(info, DeadLetterInfo) and queues.topic.ordered_by_key:
+            letter.epoch_ms = (queues.draft(info.queue).get(keys.EPOCH, EpochState) or EpochState()).epoch
+        self._letters[index] = letter
 
     def _scan(self, letters: Sequence[_Letter]) -> Iterator[None]:
         self._scans.append(scan := _Scan(self._queues, letters, self._repaired))
@@ -414,7 +419,8 @@ class _Scan:
                 latest[key_hash, origin.queue, overtakes] = origin
         found = {}
         for letter, origin in self._letters:
-            is_seen = not letter.is_origin_removed and all(each in self.ends for each in letter.homes)
+            is_lost = letter.is_origin_removed or origin.stamp[0] < letter.epoch_ms
+            is_seen = not is_lost and all(each in self.ends for each in letter.homes)
             sure = [latest.get((letter.key_hash, each, Overtaken.YES)) for each in letter.homes]
             possible = [latest.get((letter.key_hash, each, Overtaken.UNKNOWN)) for each in letter.homes]
             if self._precedes_any(origin, sure):

@@ -291,15 +291,17 @@ class Consumer:
         return is_new
 
     async def _fail(self, worker: Worker, work: Work, error: Exception) -> None:
+        is_recorded = True
         if isinstance(error, Reject) or (work.message.last_attempt and not isinstance(error, StaleAttempt)):
             # Otherwise the buffer might give the message back meanwhile, and its attempt would not count.
             work.running = True
             try:
-                await worker.note_dead_letter(work.message)
+                is_recorded = await worker.note_dead_letter(work.message)
             finally:
                 work.running = False
         with worker.in_span_of(work.message):
-            self._buffer.settle(work, _nack_for(work.message, error), error)
+            nack = _nack_for(work.message, error)
+            self._buffer.settle(work, nack if is_recorded else nack.as_unrecorded(), error)
         if isinstance(error, Reject):
             self._count("rejected")
             await self._buffer.confirm_rejection(work)

@@ -203,19 +203,17 @@ class Worker:
         except Exception as error:  # noqa: BLE001 - the handler's own error matters more
             log.info("Could not store the fencing token of a failed attempt: %s: %s", type(error).__name__, error)
 
-    async def note_dead_letter(self, message: Message) -> None:
-        """Store the dead-letter rows of a message, before it may become a dead letter."""
+    async def note_dead_letter(self, message: Message) -> bool:
+        """Store the dead-letter rows of a message, before it may become a dead letter. Return False if that fails."""
         if not message.attempt_token:
-            return
+            return True
         rows = InboxRows(self._spec.group)
         try:
             await self._run_bounded(lambda _inbox, dialect: dead_letter_rows.note(dialect, rows, message))
         except Exception as error:  # noqa: BLE001 - the handler's own error matters more
-            log.warning(
-                "The inbox could not record the dead letter %s, and would apply a copy of it: %s",
-                message.id,
-                describe_error(error),
-            )
+            log.warning("The inbox could not record the dead letter %s: %s", message.id, describe_error(error))
+            return False
+        return True
 
     async def _handle(self, call: Call) -> bool:
         if len(call.messages) == 1 and call.messages[0].id in self._locked:

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 from typing import NamedTuple
 
@@ -17,6 +17,7 @@ from tallymq._transport.access import ClusterAccess, LeaderOf
 from tallymq._transport.channel import MESSAGING
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
+from tallymq.proto.headers import UNRECORDED
 
 log = logging.getLogger("tallymq")
 
@@ -49,10 +50,14 @@ class Nack:
     keeps_attempt: bool = False
     """Whether the message is only postponed."""
 
+    def as_unrecorded(self) -> Nack:
+        """Return the nack for a dead letter that the inbox could not record."""
+        return replace(self, reason=cut_reason(self.reason, UNRECORDED))
 
-def cut_reason(reason: str) -> str:
-    """Return the reason, truncated to the protocol's limit at a character boundary."""
-    return reason.encode("utf-8", "replace")[:REASON_BYTES_MAX].decode("utf-8", "ignore")
+
+def cut_reason(reason: str, ending: str = "") -> str:
+    """Return the reason and an ASCII ending, truncated to the protocol's limit at a character boundary."""
+    return reason.encode("utf-8", "replace")[: REASON_BYTES_MAX - len(ending)].decode("utf-8", "ignore") + ending
 
 
 def ranges_of(topic: str, leased: Iterable[Leased], count_max: int = OFFSETS_MAX) -> list[messaging_pb2.LeasedRange]:

@@ -10,7 +10,15 @@ import xxhash
 from tallymq._base.compression import plain_body
 from tallymq._base.records import message_id, readable
 from tallymq.proto import messaging_pb2
-from tallymq.proto.headers import derived_id, first_copy_time_ms, inbox_id, is_reapplied, outbox_id, repair_time_ms
+from tallymq.proto.headers import (
+    derived_id,
+    first_copy_time_ms,
+    inbox_id,
+    is_reapplied,
+    outbox_id,
+    repair_time_ms,
+    returning_time_ms,
+)
 from tallymq.types import NO_REPEAT, Message, Repeat, utc_time
 
 if TYPE_CHECKING:
@@ -26,6 +34,8 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
     has_internal = len(facts["headers"]) < len(record.headers)
     derived = derived_id(delivery.topic, record) if has_internal else ""
     sent_id = (derived or outbox_id(delivery.topic, record)) if has_internal else ""
+    first_copy_ms = first_copy_time_ms(delivery.topic, record) if sent_id and not delivery.redriven else 0
+    may_return = (first_copy_ms or delivery.inherited_time_ms) and delivery.ordered_by_key
     return Message(
         id=message_id(delivery.instance, delivery.sequence, position),
         topic=delivery.topic,
@@ -38,8 +48,10 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         key_hash=xxhash.xxh64_intdigest(record.key, 0) if record.key else 0,
         outbox_id=inbox_id(sent_id, delivery.replay_epoch) if sent_id else "",
         original_outbox_id=sent_id,
-        first_copy_time_ms=first_copy_time_ms(delivery.topic, record) if sent_id and not delivery.redriven else 0,
+        first_copy_time_ms=first_copy_ms,
         inherited_time_ms=delivery.inherited_time_ms,
+        skip_horizon_ms=delivery.skip_horizon_ms,
+        returning_time_ms=returning_time_ms(delivery, record, first_copy_ms) if may_return else 0,
         is_derived=bool(derived),
         replay_epoch=delivery.replay_epoch,
         origin=delivery.origin,

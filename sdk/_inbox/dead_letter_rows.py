@@ -25,11 +25,11 @@ NO_OFFSET = -1
 
 
 class RejectedBefore(Reject):
-    """The message or its first copy has been a dead letter, so it becomes one again."""
+    """The group has passed over the message or its first copy, so it becomes a dead letter."""
 
 
-class _Place(NamedTuple):
-    """The values of a dead-letter row."""
+class Place(NamedTuple):
+    """The values of a row that stands for no offset."""
 
     topic: str
     queue: int
@@ -78,4 +78,4 @@ def _own_row(message: Message) -> tuple[str, Stored]:
 
 
 def _row(message: Message, name: str) -> tuple[str, Stored]:
-    return hashlib.sha256(f"{name}:dead".encode()).hexdigest()[:32], _Place(message.topic, message.queue)
+    return hashlib.sha256(f"{name}:dead".encode()).hexdigest()[:32], Place(message.topic, message.queue)

@@ -34,6 +34,7 @@ from tallymq._inbox.late_use import HandlerGuard, Lockout
 from tallymq._inbox.read_only import ClosedConnections, is_on_replica
 from tallymq._inbox.rows import InboxRows
 from tallymq._inbox.session import Session
+from tallymq._inbox.skip_horizons import SkipHorizons
 from tallymq._inbox.sql import pruning
 from tallymq._inbox.sql.probes import probes_of
 from tallymq._inbox.termination import Terminate, termination_of
@@ -170,6 +171,7 @@ class Inbox:
         self._published: object = None
         """The result of `Sender.collect`. It is None until the handler of the current transaction has returned."""
         self._horizon = Horizon(group, topic)
+        self._skip_horizons = SkipHorizons(group, topic)
         self._older_rows: list[str] = []
         """After a duplicate, the ids of its inbox rows that are older than the message itself, and so need renewing."""
         self.key_locks = KeyLocks(group, topic)
@@ -236,6 +238,8 @@ class Inbox:
         self._progress = None
         self._duplicates = set()
         self._may_have_committed = False
+        if self._skip_horizons.is_due(messages):
+            yield from self._exchange_skip_horizons(messages)
         policy = self._policy_for(messages)
         try:
             if not (yield from self._in_transaction(partial(body, may_restart=True), policy)):
@@ -246,6 +250,16 @@ class Inbox:
         if not is_new and self._older_rows:
             yield from self._renew_rows(time_of(messages[0]))
         return is_new
+
+    def _exchange_skip_horizons(self, messages: Sequence[Message]) -> Flow[None]:
+        stored_ms: dict[int, int] = {}
+
+        def exchange(dialect: str) -> Plain:
+            nonlocal stored_ms
+            stored_ms = yield from self._bound.run(dialect, self._skip_horizons.exchange(dialect, messages))
+
+        yield from self._run(exchange, commit=True)
+        self._skip_horizons.remember(stored_ms)
 
     def _apply(
         self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]
@@ -462,6 +476,7 @@ class Inbox:
         if tested := dead_letter_rows.possible_returns(messages):
             refuse = dead_letter_rows.refuse(dialect, rows, tested, is_batch=len(messages) > 1)
             yield from self._bound.run(dialect, refuse)
+        self._skip_horizons.refuse(messages)
 
     def _skip(self, dialect: str, duplicate: Message) -> Plain:
         """Run the statements that a duplicate gets in place of its handler."""

@@ -142,7 +142,7 @@ def _first(
 
 
 def put_back(
-    dialect: str, selection: Selection, packs: Sequence[Pack], is_wanted: Callable[[Row], bool]
+    dialect: str, selection: Selection, packs: Sequence[Pack], is_wanted: Callable[[Row], bool], *, is_by_hand: bool
 ) -> Generator[Statement, Rows, list[Row]]:
     """Move the wanted rows of one `page` back into the outbox, in the caller's transaction, and return them."""
     first = packs[0].position
@@ -152,18 +152,23 @@ def put_back(
     yield Statement(sql, [*of_selection, first.visible_ms, *first, last.visible_ms, *last])
     staying = [each._replace(rows=[row for row in each.rows if not is_wanted(row)]) for each in packs]
     yield from _insert(selection.group, [each for each in staying if each.rows])
-    wanted = [_as_copy(row, each.position.sent_ms) for each in packs for row in each.rows if is_wanted(row)]
+    wanted = [
+        _as_copy(row, each.position.sent_ms, is_by_hand=is_by_hand)
+        for each in packs
+        for row in each.rows
+        if is_wanted(row)
+    ]
     yield from rows.insert_again(dialect, selection.group, wanted)
     return wanted
 
 
-def _as_copy(row: Row, sent_ms: int) -> Row:
+def _as_copy(row: Row, sent_ms: int, *, is_by_hand: bool) -> Row:
     """Return a row with the time of its first copy, by which an inbox knows that it may have had the message."""
     message = row.outgoing
-    if Record.FromString(message.record).first_copy_time_ms:
-        return row
-    # Concatenated protobuf messages merge.
-    record = message.record + Record(first_copy_time_ms=max(sent_ms, message.delivery_time_ms)).SerializeToString()
+    copy = Record.FromString(message.record)
+    copy.first_copy_time_ms = copy.first_copy_time_ms or max(sent_ms, message.delivery_time_ms)
+    copy.resent_by_hand = is_by_hand
+    record = copy.SerializeToString()
     return replace(row, outgoing=replace(message, record=record)) if len(record) <= RECORD_BYTES_MAX else row
 
 

@@ -103,14 +103,16 @@ def put_back(dialect: str, former: History, target: History, selection: Selectio
     """Put some rows of a selection back, and return whether more may be left. Raises Overruled."""
     yield from _lock(dialect, selection.group, former, target)
     if packs := (yield from kept_rows.page(selection, selection.start)):
-        yield from put_back_counted(dialect, selection, packs, lambda _row: True)
+        yield from put_back_counted(dialect, selection, packs, lambda _row: True, is_by_hand=False)
     yield Statement("COMMIT")
     return bool(packs)
 
 
-def put_back_counted(dialect: str, selection: Selection, packs: list[Pack], is_wanted: Callable[[Row], bool]) -> Plain:
+def put_back_counted(
+    dialect: str, selection: Selection, packs: list[Pack], is_wanted: Callable[[Row], bool], *, is_by_hand: bool
+) -> Plain:
     """Put the wanted rows of one page back and count them, in the caller's transaction."""
-    moved = yield from kept_rows.put_back(dialect, selection, packs, is_wanted)
+    moved = yield from kept_rows.put_back(dialect, selection, packs, is_wanted, is_by_hand=is_by_hand)
     id_max = max((row.number for row in moved), default=0)
     yield Statement(
         "UPDATE tallymq_keeping SET resend_rows = resend_rows + ?, "

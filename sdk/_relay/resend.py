@@ -119,5 +119,5 @@ def _put_back(dialect: str, selection: Selection, last_ids: Mapping[bytes, int])
 
     after = selection.start
     while packs := (yield from kept_rows.page(selection, after)):
-        yield from resending.put_back_counted(dialect, selection, packs, is_wanted)
+        yield from resending.put_back_counted(dialect, selection, packs, is_wanted, is_by_hand=True)
         after = packs[-1].position

@@ -1,6 +1,6 @@
-"""The scenarios for a message that is sent again after its first copy became a dead letter."""
+"""The scenarios for a message that is sent again after the group has passed over its first copy."""
 
-from tallymq.proto.headers import REJECTED_BEFORE
+from tallymq.proto.headers import REJECTED_BEFORE, SKIPPED_BEFORE
 from tests.conformance.program import Transaction
 from tests.conformance.receiving import LEASE_MS, send_as_repaired_handler
 from tests.conformance.rig import Rig, expect, scenario
@@ -14,8 +14,8 @@ def apply_only_shipped(handler: Transaction) -> None:
         handler.send("throw")
 
 
-def expect_refused_copy(rig: Rig, label: str) -> None:
-    expect("the start of the copy's reason", rig.broker.dead_letters()[label].partition(":")[0], REJECTED_BEFORE)
+def expect_refused_copy(rig: Rig, label: str, reason: str = REJECTED_BEFORE) -> None:
+    expect("the start of the copy's reason", rig.broker.dead_letters()[label].partition(":")[0], reason)
 
 
 @scenario("returning-dead-letters")
@@ -88,3 +88,21 @@ def a_dead_letter_that_has_killed_its_consumer_stops_its_copy(rig: Rig) -> None:
     rig.drain()
     rig.expect_handled("shipped", dead=("paid",))
     expect_refused_copy(rig, "paid")
+
+
+@scenario("skip-horizons")
+def the_copy_of_a_skipped_message_is_not_applied_until_it_is_redriven(rig: Rig) -> None:
+    broker = rig.broker
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=0)
+    broker.admin.reset_group(broker.group, broker.incoming, to="latest")
+    rig.start()
+    broker.send("shipped", key="k")
+    rig.drain()
+    send_as_repaired_handler(rig, "paid", first_copy_time_ms=1)
+    rig.drain()
+    rig.expect_handled("shipped", dead=("paid",))
+    expect_refused_copy(rig, "paid", SKIPPED_BEFORE)
+
+    broker.admin.redrive_dead_letters(broker.group, broker.incoming, include_overtaken=True)
+    rig.drain()
+    rig.expect_handled("shipped", "paid")

@@ -77,6 +77,12 @@ def above_ancestors(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: 
     return replace(cursor, lease_last=highest) if highest > cursor.lease_last else cursor
 
 
+def skip_horizon_ms(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState) -> int:
+    """Return the group's latest skip horizon on the queue and its ancestors, because a copy follows its key."""
+    horizons = [each.skip_horizon_ms or 0 for _, each in _ancestor_cursors(draft, cursor_id, cursor, queue)]
+    return max([cursor.skip_horizon_ms or 0, *horizons])
+
+
 def share_token(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState) -> None:
     """Raise `lease_last` on each of the queue's ancestors to the group's last token on this queue."""
     for key, each in _ancestor_cursors(draft, cursor_id, cursor, queue):

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import failover, growth, key_lock, offsets, provisional, unhandled
+from tallymq.txn.consumption import failover, growth, key_lock, offsets, provisional, skip_horizon, unhandled
 from tallymq.txn.consumption.group import on_topic, present
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import (
@@ -159,6 +159,8 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
         # The group has consumed by offsets so far. Switch it to leases, and start over.
         rejection = offsets.hand_to_leases(draft, cursor_id, cursor, queue)
         return rejection or lease(draft, command)
+    if cursor.ordered_by_key:
+        cursor = skip_horizon.before_lease(draft, cursor_id, cursor, group)
     if group.options or cursor.filter_id != unhandled.NO_FILTER:
         cursor = unhandled.under_filter(cursor, group)
     is_blocked = queue.split is not None and growth.is_blocked(draft, command.topic, cursor_id, queue)
@@ -187,6 +189,8 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
         found = list(by_epoch(cursor, found))
     if found and queue.ordered_by_key:
         found = list(failover.mark_inherited(draft, queue, found))
+        if horizon_ms := growth.skip_horizon_ms(draft, cursor_id, cursor, queue):
+            found = [replace(span, skip_horizon_ms=horizon_ms) for span in found]
     if found:
         cursor = replace(cursor, lease_last=_last_token(command, token, found))
     if cursor is not known:

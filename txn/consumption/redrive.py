@@ -15,7 +15,7 @@ from itertools import groupby
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import growth, unhandled
+from tallymq.txn.consumption import growth, skip_horizon, unhandled
 from tallymq.txn.consumption.dead_letter import record_at, reduce
 from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.consumption.in_flight import entries_at, is_for, spanned_bits, spanning, unfinished_bits
@@ -125,6 +125,10 @@ def redeliver(draft: Draft, command: Redeliver, epoch: int = 0) -> Redelivered |
         entries = _by_entry(draft, cursor_id[keys.QUEUE_ID], offsets)
         key_hashes = {each: _hash_at(entry, each) for entry, named in entries for each in named}
         offsets = _not_overtaken(draft, command, queue, key_hashes)
+    if command.marks_repair and cursor.dead_letters:
+        # The inbox has lost rows, and so it may have lost those of its dead letters.
+        cursor = skip_horizon.raised(draft, cursor_id, cursor, cursor.next_offset)
+        draft.put(keys.cursor_key(cursor_id), cursor)
     count = 0
     revived: list[int] = []
     for entry, named in _by_entry(draft, cursor_id[keys.QUEUE_ID], offsets):

@@ -9,7 +9,16 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import dead_letter, departure, growth, key_lock, provisional, removal, unhandled
+from tallymq.txn.consumption import (
+    dead_letter,
+    departure,
+    growth,
+    key_lock,
+    provisional,
+    removal,
+    skip_horizon,
+    unhandled,
+)
 from tallymq.txn.consumption.group import predates, present
 from tallymq.txn.consumption.in_flight import has_in_flight, watermark_of
 from tallymq.txn.consumption.replay_epoch import with_bounded_epoch, with_epoch, with_kept_epochs
@@ -65,6 +74,9 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
     offset = min(max(command.offset, queue.first_offset), queue.next_offset)
     if command.reapply:
         old = _with_new_epoch(old, queue, offset, command)
+    watermark = watermark_of(draft, cursor_id, old)
+    if offset > max(watermark, queue.first_offset):
+        old = skip_horizon.raised(draft, cursor_id, old, offset)
     token = max(old.lease_last, key_lock.first_token(jumps.rising_ms(draft)))
     if has_in_flight(old) or old.clearing_from:
         clearing_from = keys.in_flight_key(cursor_id, 0)
@@ -83,7 +95,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
         reset_ms=command.reset_ms,
         lease_at_reset=token,
         clearing_from=clearing_from,
-        unhandled=unhandled.after_reset(old.unhandled, watermark_of(draft, cursor_id, old), offset),
+        unhandled=unhandled.after_reset(old.unhandled, watermark, offset),
     )
     _clear(draft, cursor_id, cursor, max(command.limit, 1))
     growth.wake_descendants(draft, cursor_id, cursor, queue, from_offset=0)

@@ -11,7 +11,7 @@ A *postponed* message gets its attempt back too, but waits like a failed one, an
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import key_lock
+from tallymq.txn.consumption import key_lock, skip_horizon
 from tallymq.txn.consumption.group import backoff_ms, on_topic
 from tallymq.txn.consumption.in_flight import entries_at, in_spans, put_range, trimmed
 from tallymq.txn.messages import usage
@@ -52,6 +52,8 @@ def retry_or_dead_letter(
         for part, members in parts:
             store_dead_letters(draft, cursor_id, part, members, reason)
         cursor = replace(cursor, dead_letters=cursor.dead_letters + count)
+        if reason.endswith(skip_horizon.UNRECORDED):
+            cursor = skip_horizon.raised(draft, cursor_id, cursor, in_flight.first_offset + outstanding.bit_length())
         if cursor.ordered_by_key:
             cursor = key_lock.done(draft, cursor_id, cursor, in_flight.first_offset, outstanding)
         return cursor

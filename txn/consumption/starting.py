@@ -10,7 +10,7 @@ inherits them (`in_flight.is_for`).
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import growth, key_lock, removal, unhandled
+from tallymq.txn.consumption import growth, key_lock, removal, skip_horizon, unhandled
 from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.consumption.in_flight import has_in_flight, put_range
 from tallymq.txn.consumption.reset import Move, find_move
@@ -54,7 +54,7 @@ def copy_position(draft: Draft, command: CopyPosition) -> Done | Rejection:
         offsets=source.offsets and OffsetState(has_offset=True, reset_ms=command.reset_ms),
         inherited=_inherited(source_id, source, queue),
     )
-    draft.put(keys.cursor_key(cursor_id), cursor)
+    draft.put(keys.cursor_key(cursor_id), skip_horizon.raised(draft, cursor_id, cursor, cursor.next_offset))
     draft.grew(command.topic, command.queue, command.group)
     growth.wake_descendants(draft, cursor_id, cursor, queue, from_offset=0)
     return Done()

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import growth, key_lock, reset, unhandled
+from tallymq.txn.consumption import growth, key_lock, reset, skip_horizon, unhandled
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.in_flight import (
     delete_range,
@@ -87,6 +87,7 @@ def _move_past(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: Queue
         return 0
     if cursor.clearing_from:
         return reset.resume(draft, cursor_id, limit)
+    cursor = skip_horizon.raised(draft, cursor_id, cursor, end)
     cursor, used = _drop_in_flight(draft, cursor_id, cursor, watermark, end, limit)
     passed = unhandled.added(cursor.unhandled, [(watermark, end)])
     cursor = replace(cursor, next_offset=max(cursor.next_offset, end), unhandled=passed)

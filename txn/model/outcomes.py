@@ -192,6 +192,7 @@ class LeasedSpan(Struct, frozen=True):
     redrive: Redrive | None = None
     inherited_ms: int = 0
     """See `failover.mark_inherited`."""
+    skip_horizon_ms: int = 0
 
 
 class Leased(Struct, frozen=True):

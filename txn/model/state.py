@@ -568,6 +568,11 @@ class CursorState(Struct, frozen=True):
     """Like `epochs`, for the resets that have reapplied only a range; see `consumption.replay_epoch`."""
     reapplied: Reapplied | None = None
     """The last such range; see `consumption.reapplying`."""
+    skip_horizon_ms: int | None = None
+    """See `consumption.skip_horizon`. None until it is first needed.
+
+    It derives from `unhandled` and `skipped`, so a command may only pass it on.
+    """
 
 
 class KeptEpochs(Struct, frozen=True):

@@ -44,6 +44,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   A queue remembers what its former groups had read.
   A mirror's checkpoint stores when its queue was last idle.
   The publish frames of an entry share the timer that deletes their deduplication records.
+  A cursor of a key-ordered queue stores its skip horizon.
 """
 MACHINE_VERSION_MIN = 20
 """The version of the last release, and the oldest that a peer may have. A leader raises each shard to it before any
@@ -74,6 +75,7 @@ DATABASE_EXCLUSIONS_VERSION = 21
 READ_RANGES_VERSION = 21
 IDLE_TIMES_VERSION = 21
 SHARED_EXPIRY_VERSION = 21
+SKIP_HORIZONS_VERSION = 21
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, gc=False):

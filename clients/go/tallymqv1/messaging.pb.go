@@ -237,8 +237,10 @@ type Record struct {
 	// If an outbox shipper sends the record again, about when its first copy became visible; 0 = not set. The broker
 	// only passes it on. [Unix ms, -2^63 to 2^63 - 1]
 	FirstCopyTimeMs int64 `protobuf:"varint,13,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// An operator has asked for this copy, so no skip horizon applies to it. The broker only passes it on.
+	ResentByHand  bool `protobuf:"varint,14,opt,name=resent_by_hand,json=resentByHand,proto3" json:"resent_by_hand,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Record) Reset() {
@@ -360,6 +362,13 @@ func (x *Record) GetFirstCopyTimeMs() int64 {
 		return x.FirstCopyTimeMs
 	}
 	return 0
+}
+
+func (x *Record) GetResentByHand() bool {
+	if x != nil {
+		return x.ResentByHand
+	}
+	return false
 }
 
 // One header of a record.
@@ -4127,6 +4136,9 @@ type Delivery struct {
 	// another site. It is the later of visible_time_ms and the cluster's epoch. An inbox must then test whether they have
 	// been dead letters. [Unix ms, 0 to 2^63 - 1]
 	InheritedTimeMs int64 `protobuf:"varint,23,opt,name=inherited_time_ms,json=inheritedTimeMs,proto3" json:"inherited_time_ms,omitempty"`
+	// On a key-ordered topic, the group has passed over messages up to this time, as in a reset or a purge; 0 = none. An
+	// inbox stores it, and refuses such a message if it returns. [Unix ms, 0 to 2^63 - 1]
+	SkipHorizonMs int64 `protobuf:"varint,24,opt,name=skip_horizon_ms,json=skipHorizonMs,proto3" json:"skip_horizon_ms,omitempty"`
 	// The cluster that a mirror copied these messages from, with their ids; empty if they were published here. No
 	// producer can set it. [name, 0 to 63 bytes]
 	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`
@@ -4321,6 +4333,13 @@ func (x *Delivery) GetLastAttempt() bool {
 func (x *Delivery) GetInheritedTimeMs() int64 {
 	if x != nil {
 		return x.InheritedTimeMs
+	}
+	return 0
+}
+
+func (x *Delivery) GetSkipHorizonMs() int64 {
+	if x != nil {
+		return x.SkipHorizonMs
 	}
 	return 0
 }
@@ -5867,7 +5886,7 @@ var File_tallymq_proto_messaging_proto protoreflect.FileDescriptor
 const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\n" +
 	"\x1dtallymq/proto/messaging.proto\x12\n" +
-	"tallymq.v1\"\xbb\x03\n" +
+	"tallymq.v1\"\xe1\x03\n" +
 	"\x06Record\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x12\n" +
@@ -5884,7 +5903,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	" \x01(\x06R\bdatabase\x12'\n" +
 	"\x0fdatabase_server\x18\v \x01(\x06R\x0edatabaseServer\x12+\n" +
 	"\x11database_instance\x18\f \x01(\x06R\x10databaseInstance\x12+\n" +
-	"\x12first_copy_time_ms\x18\r \x01(\x03R\x0ffirstCopyTimeMs\"2\n" +
+	"\x12first_copy_time_ms\x18\r \x01(\x03R\x0ffirstCopyTimeMs\x12$\n" +
+	"\x0eresent_by_hand\x18\x0e \x01(\bR\fresentByHand\"2\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\";\n" +
@@ -6141,7 +6161,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"openLeases\x12\x1c\n" +
 	"\theartbeat\x18\b \x01(\bR\theartbeat\x12F\n" +
 	"\x10handler_conflict\x18\a \x01(\v2\x1b.tallymq.v1.HandlerConflictR\x0fhandlerConflictB\a\n" +
-	"\x05reply\"\xff\x05\n" +
+	"\x05reply\"\xa7\x06\n" +
 	"\bDelivery\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12!\n" +
@@ -6168,7 +6188,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x0erepair_time_ms\x18\x14 \x01(\x03R\frepairTimeMs\x12\x1b\n" +
 	"\tskip_held\x18\x15 \x01(\bR\bskipHeld\x12!\n" +
 	"\flast_attempt\x18\x16 \x01(\bR\vlastAttempt\x12*\n" +
-	"\x11inherited_time_ms\x18\x17 \x01(\x03R\x0finheritedTimeMs\x12\x17\n" +
+	"\x11inherited_time_ms\x18\x17 \x01(\x03R\x0finheritedTimeMs\x12&\n" +
+	"\x0fskip_horizon_ms\x18\x18 \x01(\x03R\rskipHorizonMs\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\"\xb8\x03\n" +
 	"\fFetchRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +

@@ -121,6 +121,8 @@ class Received(StoredMessage, frozen=True):
     original_outbox_id: str = ""
     inherited_time_ms: int = 0
     may_have_returned: bool = False
+    skip_horizon_ms: int = 0
+    returning_time_ms: int = 0
     """In a replay epoch, `outbox_id` without the epoch, as a later copy has it. Otherwise empty."""
 
 

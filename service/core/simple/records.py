@@ -22,6 +22,7 @@ from tallymq.proto.headers import (
     is_reapplied,
     outbox_id,
     repair_time_ms,
+    returning_time_ms,
 )
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.simple.model import MESSAGES_MAX, Extras, Message, Received, StoredMessage
@@ -173,6 +174,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
     topic = delivered.topic
     is_ordered = delivered.ordered_by_key
     epoch = delivered.replay_epoch
+    may_return = is_ordered and delivered.redrive is None
     for number, record in enumerate(messaging_pb2.RecordBatch.FromString(delivered.records).records):
         position = delivered.positions[number] if delivered.positions else delivered.first_position + number
         identifier = message_id(delivered.instance, delivered.sequence, position)
@@ -211,7 +213,9 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             suspect=delivered.suspect,
             last_attempt=delivered.last_attempt,
             inherited_time_ms=delivered.inherited_time_ms,
-            may_have_returned=is_ordered and delivered.redrive is None and bool(sent_id or delivered.inherited_time_ms),
+            may_have_returned=may_return and bool(sent_id or delivered.inherited_time_ms),
+            skip_horizon_ms=delivered.skip_horizon_ms,
+            returning_time_ms=returning_time_ms(delivered, record, first_copy_ms) if may_return else 0,
             cause=cause_text(group, sent_id or identifier, repair_ms) if group else "",
             derived_hash=_derived_hash(topic, record) if second_id else "",
         )

@@ -128,6 +128,8 @@ class ReceivedMessage(CheckedMessage):
     original_outbox_id: str
     inherited_time_ms: int
     may_have_returned: bool
+    skip_horizon_ms: int
+    returning_time_ms: int
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:

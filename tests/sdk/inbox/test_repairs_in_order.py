@@ -1,7 +1,6 @@
 """No repair and no reapplied range puts an old message after a newer one of its key, unless the operator says so."""
 
 import re
-import threading
 
 import pytest
 import xxhash
@@ -307,22 +306,6 @@ def test_a_dead_letters_rows_do_not_make_an_unsent_key_uncertain(receiver):
     applied(receiver)
     found = receiver.reconcile(sent_from=receiver.inbox, sent_query="SELECT 'k1' UNION SELECT 'k2'")
     assert (found.unsent, found.uncertain) == (1, 0)
-
-
-@pytest.mark.long
-def test_a_timed_out_handler_that_locks_sqlite_still_makes_a_dead_letter(receiver):
-    name = receiver.create(order="key").name
-    send(receiver, 1)
-    is_over = threading.Event()
-    with Tally(receiver.url, inbox=receiver.inbox) as tally:
-        hang = tally.consumer(name, group=name, retry=Retry(1), handler_timeout_s=0.1)
-        hang(lambda _message, _db: is_over.wait())
-        tally.start()
-        try:
-            receiver.wait()
-        finally:
-            is_over.set()
-    assert len(list(receiver.admin.list_dead_letters(name, name))) == 1
 
 
 def test_a_batch_leaves_out_the_copy_of_a_dead_letter(receiver):

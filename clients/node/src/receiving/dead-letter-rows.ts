@@ -4,11 +4,14 @@
 import { hash } from "node:crypto";
 import type { Received } from "../broker/protocol.js";
 import { Reject } from "../errors.js";
+import { NO_OFFSET } from "../tables/inbox.js";
 
 /** The broker recognizes the first two words. */
 const REASON = "rejected before: it has been a dead letter, and later messages of its key may have been applied since";
-/** Pruning judges a row with a negative offset by its time alone. */
-const NO_OFFSET = "-1";
+/** Ends the reason of a dead letter that has no such rows. The broker recognizes it. */
+export const UNRECORDED = " (not recorded in the inbox)";
+/** The deliveries whose rows could not be stored. */
+export const unrecorded = new WeakSet<Received>();
 
 /** Inserts a further inbox row of a message, and returns whether it is new. */
 type Insert = (id: string, offset: string) => Promise<boolean>;

@@ -6,10 +6,11 @@ import type { Database, Transactions } from "../tables/database.js";
 import { isSettingMissing } from "../tables/failures.js";
 import { type Horizons, InboxTables, type Limits, outboxOffsetOf, type Recorded } from "../tables/inbox.js";
 import { mark } from "../tables/mark.js";
-import { RowWait, UNLIMITED_MS } from "../tables/row-wait.js";
+import { OWN_WAIT } from "../tables/row-wait.js";
 import { requireKey, requireTables } from "../tables/schema.js";
 import { type Session, sql } from "../tables/sql.js";
-import { insertDeadLetterRows, refuseIfReturned } from "./dead-letter-rows.js";
+import { insertDeadLetterRows, refuseIfReturned, unrecorded } from "./dead-letter-rows.js";
+import { SKIPPED_BEFORE, SkipHorizons } from "./skip-horizons.js";
 
 /** The broker recognizes the first two words. */
 const PRUNED = "inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it";
@@ -17,8 +18,6 @@ const PRUNED = "inbox pruned: it may have been applied before. Only a redrive by
 const SHARED_MS = 1_000;
 /** A pruner waits 3 s between moving a horizon and deleting rows, so a younger reading covers every deleted row. */
 const VALID_MS = 2_500;
-/** For the client's own transactions, which have a limit already. */
-const OWN_WAIT = new RowWait(UNLIMITED_MS, false, false);
 
 /** A later delivery of the message's key has been handled while this consumer was paused. */
 export class StaleDelivery extends Error {
@@ -28,9 +27,14 @@ export class StaleDelivery extends Error {
 }
 
 /** The horizons, and when the query for them began. */
-export interface Reading {
+interface Reading {
   readonly beganAt: number;
   readonly horizons: Horizons;
+}
+
+/** What is known of a message before its transaction. */
+export interface ReadAhead extends Reading {
+  readonly isSkipped: boolean;
 }
 
 /**
@@ -42,6 +46,7 @@ export interface Reading {
  */
 export class Inbox {
   readonly #tables: InboxTables;
+  readonly #skipHorizons: SkipHorizons;
   #shared: { expiresAt: number; reading: Promise<Reading> } | undefined;
 
   constructor(
@@ -51,6 +56,7 @@ export class Inbox {
     private readonly problems: Problems,
   ) {
     this.#tables = new InboxTables(group, topic);
+    this.#skipHorizons = new SkipHorizons(this.#tables, database);
   }
 
   async requireTables(): Promise<void> {
@@ -59,11 +65,16 @@ export class Inbox {
       await requireKey(db, "tallymq_inbox");
       await requireKey(db, "tallymq_turn");
     });
-    await this.readHorizons();
+    await this.#readHorizons();
   }
 
   /** Call this before the handler's transaction begins. */
-  readHorizons(): Promise<Reading> {
+  async readAhead(message: Received): Promise<ReadAhead> {
+    const isSkipped = await this.#skipHorizons.isSkipped(message);
+    return { ...(await this.#readHorizons()), isSkipped };
+  }
+
+  #readHorizons(): Promise<Reading> {
     const beganAt = now();
     if (!this.#shared || this.#shared.expiresAt <= beganAt) {
       const reading = this.database.transaction(async (db) => ({
@@ -78,9 +89,9 @@ export class Inbox {
   /**
    * Inserts the inbox rows and locks the key. Returns undefined for a duplicate.
    *
-   * @throws Blocked, StaleDelivery, or Reject if the message's row may have been pruned, or it has been a dead letter
+   * @throws Blocked, StaleDelivery, or Reject if the message's row may have been pruned, or the group has passed over it
    */
-  async record(db: Session, message: Received, earlier: Reading, limits: Limits): Promise<Recorded | undefined> {
+  async record(db: Session, message: Received, earlier: ReadAhead, limits: Limits): Promise<Recorded | undefined> {
     const recorded = await this.#tables.record(db, message, limits);
     if (!recorded) {
       if (await this.#tables.differs(db, message)) this.#warnOfDifference(message);
@@ -96,6 +107,7 @@ export class Inbox {
     // A restore may have lost the row without the replay epoch, by which a later copy is recognized.
     if (message.originalOutboxId) await insert(message.originalOutboxId, outboxOffsetOf(message));
     await refuseIfReturned(message, insert);
+    if (earlier.isSkipped) throw new Reject(SKIPPED_BEFORE);
     return recorded;
   }
 
@@ -138,9 +150,10 @@ export class Inbox {
       await this.database.write((db) =>
         insertDeadLetterRows(message, (id, offset) => this.#tables.insertIfMissing(db, message, id, offset, OWN_WAIT)),
       );
+      unrecorded.delete(message);
     } catch (error) {
-      const problem = `The inbox could not record the dead letter ${message.id}, and would apply a copy of it`;
-      this.problems.log("warn", `${problem}: ${describe(error)}`);
+      unrecorded.add(message);
+      this.problems.log("warn", `The inbox could not record the dead letter ${message.id}: ${describe(error)}`);
     }
   }
 

@@ -3,6 +3,7 @@ import type { Received } from "../broker/protocol.js";
 import { describe, type Problems } from "../common/problems.js";
 import { Condition, now, sleep, within } from "../common/time.js";
 import { asksForDelay, Postpone, Reject, TallyError } from "../errors.js";
+import { UNRECORDED, unrecorded } from "./dead-letter-rows.js";
 import { Postponer } from "./postponer.js";
 
 /** The most receipts of one call. */
@@ -107,7 +108,10 @@ export class Leases {
     if (error instanceof Postpone) {
       await this.#settle([message], this.#postponer.postpone(message, delayMs));
     } else {
-      const reason = describe(error).slice(0, REASON_LENGTH_MAX);
+      const ending = unrecorded.has(message) ? UNRECORDED : "";
+      // The broker's limit is in bytes, of which a character may have three.
+      const lengthMax = ending ? REASON_LENGTH_MAX / 3 - ending.length : REASON_LENGTH_MAX;
+      const reason = describe(error).slice(0, lengthMax) + ending;
       await this.#settle(
         [message],
         this.broker.call("Nack", { receipts: [message.receipt], reason, deadLetter, delayMs }),

@@ -94,3 +94,6 @@ export class RowWait {
     }
   }
 }
+
+/** For the client's own transactions, which have a limit already. */
+export const OWN_WAIT = new RowWait(UNLIMITED_MS, false, false);

@@ -176,6 +176,19 @@ class TenantTest {
         }
     }
 
+    @Test
+    void theBrokerLearnsOfADeadLetterThatNoInboxHasRecorded() throws Exception {
+        var app = new App("tallymq.listener.max-attempts=1");
+        app.context.registerBean(ListenerInterceptor.class, () -> (_, _) -> {
+            throw new IllegalStateException("no such tenant");
+        });
+        try (App started = app.start(App.Collector.class)) {
+            app.send(app.message("A").withKey("k"));
+            App.await("the dead letter", () -> !app.deadLetterReasons().isEmpty());
+            assertThat(app.deadLetterReasons()).endsWith("no such tenant (not recorded in the inbox)\n");
+        }
+    }
+
     static class Switching extends ListenerTest.Recording {
         @TallyListener(topic = "${topic}", maxAttempts = 1)
         void receive(String tenant) throws SQLException {

@@ -11,6 +11,10 @@ final class Call {
     final Trace trace;
     /** If set, the call records that a saga's action is declined, and does not reach the handler. */
     final @Nullable String declineReason;
+    /** See {@link SkipHorizons#isSkipped}. */
+    volatile boolean isSkipped;
+
+    volatile boolean hasDeadLetterRows;
     /** The worker evaluates it, because the outcome of an abandoned call needs the database. */
     private final CompletableFuture<Supplier<Outcome>> result = new CompletableFuture<>();
 
@@ -25,7 +29,9 @@ final class Call {
     }
 
     Call declining(String reason) {
-        return new Call(message, trace, reason);
+        var declining = new Call(message, trace, reason);
+        declining.isSkipped = isSkipped;
+        return declining;
     }
 
     /** The first outcome counts. */

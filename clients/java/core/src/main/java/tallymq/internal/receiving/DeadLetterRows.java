@@ -16,6 +16,8 @@ import tallymq.v1.ReceivedMessage;
  * lets a reset deliver it again. See clients/writing-a-client.md.
  */
 record DeadLetterRows(InboxRows rows, OwnRows own, Received message) {
+    /** Ends the reason of a dead letter that has no such rows. The broker recognizes it. */
+    static final String UNRECORDED = " (not recorded in the inbox)";
     /** The broker recognizes the first two words. */
     private static final String REASON =
             "rejected before: it has been a dead letter, and later messages of its key may have been applied since";

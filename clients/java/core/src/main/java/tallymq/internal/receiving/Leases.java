@@ -99,7 +99,7 @@ final class Leases {
     }
 
     /** Returns the task that reports a failure. The exception is the application's code, so only the caller reads it. */
-    Supplier<CompletableFuture<?>> prepareFailure(Received message, Throwable error) {
+    Supplier<CompletableFuture<?>> prepareFailure(Received message, Throwable error, String ending) {
         var request = NackRequest.newBuilder().addReceipts(message.raw().getReceipt());
         String reason = Causes.describe(error);
         if (error instanceof RejectException) {
@@ -108,7 +108,9 @@ final class Leases {
         } else if (error instanceof RetryLaterException retry) {
             request.setDelayMs(delayMs(retry.delay()));
         }
-        request.setReason(reason.substring(0, Math.min(reason.length(), REASON_LENGTH_MAX)));
+        // The broker's limit is in bytes, of which a character may have three.
+        int lengthMax = ending.isEmpty() ? REASON_LENGTH_MAX : REASON_LENGTH_MAX / 3 - ending.length();
+        request.setReason(reason.substring(0, Math.min(reason.length(), lengthMax)) + ending);
         return () -> settle(BrokerGrpc.getNackMethod(), request.build(), request.getReceiptsList());
     }
 

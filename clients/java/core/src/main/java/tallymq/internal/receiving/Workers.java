@@ -11,6 +11,7 @@ import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
+import java.util.function.Predicate;
 import java.util.function.Supplier;
 import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
@@ -34,6 +35,7 @@ final class Workers {
     private final Listener listener;
     private final Listener.Options options;
     private final Function<Call, Outcome> applier;
+    private final Predicate<Received> isSkipped;
     private final BooleanSupplier mayBePartialOutage;
     private final Attempts attempts;
     private final Gate gate;
@@ -55,6 +57,7 @@ final class Workers {
     Workers(
             Listener listener,
             Function<Call, Outcome> applier,
+            Predicate<Received> isSkipped,
             BooleanSupplier mayBePartialOutage,
             Attempts attempts,
             Gate gate,
@@ -64,6 +67,7 @@ final class Workers {
         this.listener = listener;
         this.options = listener.options();
         this.applier = applier;
+        this.isSkipped = isSkipped;
         this.mayBePartialOutage = mayBePartialOutage;
         this.attempts = attempts;
         this.gate = gate;
@@ -198,6 +202,7 @@ final class Workers {
         }
         var call = new Call(message, listener.traces().apply(message));
         try {
+            call.isSkipped = isSkipped.test(message);
             if (run.isSuspect) {
                 leases.beginAttempt(message);
             }
@@ -267,7 +272,7 @@ final class Workers {
             if (failed.error() instanceof PostponeException postponed) {
                 endRun(run, postponer.prepare(message, postponed));
             } else {
-                endRun(run, leases.prepareFailure(message, failed.error()));
+                endRun(run, leases.prepareFailure(message, failed.error(), reasonEnding(call, failed.error())));
                 call.trace.logFailure(failed.error(), () -> failures.log(message, failed.error()));
             }
             return;
@@ -276,6 +281,14 @@ final class Workers {
         if (run.isSuspect || (message.isOrdered() && !backlog.hasNext(run))) {
             leases.flushAcknowledgements();
         }
+    }
+
+    /** An interceptor fails outside the inbox, and perhaps before it has chosen the database. */
+    private String reasonEnding(Call call, Throwable error) {
+        boolean needsRows = listener.handling() instanceof Listener.InTransaction
+                && call.message.isOrdered()
+                && Outcome.makesDeadLetter(call.message, error);
+        return needsRows && !call.hasDeadLetterRows ? DeadLetterRows.UNRECORDED : "";
     }
 
     /**

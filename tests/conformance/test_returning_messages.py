@@ -1,4 +1,4 @@
-"""A cluster that has not seen a message die delivers it again, after its key's later messages were applied."""
+"""A cluster that has not seen a group pass over a message delivers it again, after later ones were applied."""
 
 import time
 from contextlib import ExitStack
@@ -6,6 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from tallymq import Tally
+from tallymq.proto.headers import SKIPPED_BEFORE
 from tallymq.txn.consumption.failover import ROUND_TRIP_MS_MIN
 from tests.conformance.broker import Broker
 from tests.conformance.database import POSTGRESQL, Database
@@ -67,6 +68,38 @@ def test_a_dead_letter_that_was_unfinished_in_the_backup_is_not_applied(library,
 
     rig.expect_handled("shipped", dead=("paid",))
     expect_refused_copy(rig, "paid")
+
+
+@pytest.mark.parametrize("library", ["Python", *IN_THE_SOAK])
+def test_a_message_that_was_skipped_after_the_backup_is_not_applied(library, stack, database, tmp_path):
+    cluster, rig = site(stack, tmp_path, "paris", library, database)
+    broker = rig.broker
+    broker.send("paid", key="order")
+    broker.admin.create_backup(tmp_path / "backups")
+    broker.admin.reset_group(broker.group, broker.incoming, to="latest")
+    broker.send("shipped", key="order")
+    let_paid_die(cluster, rig)
+    restore(cluster, tmp_path / "backups")
+
+    broker.send("delivered", key="order")
+    rig.start(node=cluster.addresses)
+    rig.drain()
+
+    rig.expect_handled("shipped", "delivered", dead=("paid",))
+    expect_refused_copy(rig, "paid", SKIPPED_BEFORE)
+
+
+def test_a_dead_letter_of_the_backup_may_have_been_overtaken_by_a_lost_message(stack, database, tmp_path):
+    cluster, rig = site(stack, tmp_path, "paris", "Python", database)
+    broker = rig.broker
+    broker.send("paid", key="order")
+    let_paid_die(cluster, rig)
+    broker.admin.create_backup(tmp_path / "backups")
+    restore(cluster, tmp_path / "backups")
+
+    (letter,) = broker.admin.list_dead_letters(broker.group, broker.incoming)
+
+    assert letter.overtaken == "unknown"
 
 
 def test_a_reset_delivers_a_message_of_the_backup_that_has_died_since_the_restore(stack, database, tmp_path):
