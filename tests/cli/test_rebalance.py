@@ -33,6 +33,7 @@ def _any_message_is_traffic(monkeypatch):
     monkeypatch.setattr(reading, "BUSY_RATE_MIN", 0.001)
 
 
+@pytest.mark.soak
 def test_an_interrupted_run_is_completed_by_the_next_and_a_third_changes_nothing(operated, rebalance, monkeypatch):
     def interrupt(*_):
         raise KeyboardInterrupt

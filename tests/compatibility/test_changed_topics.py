@@ -27,6 +27,7 @@ def start_client(stack, code, url, group):
     return client
 
 
+@pytest.mark.soak
 def test_running_clients_follow_added_queues_and_priorities(tmp_path):
     released = code_of(LATEST_RELEASE)
     with Cluster.create(tmp_path, 3, SMALL, tls=False) as cluster, ExitStack() as stack:

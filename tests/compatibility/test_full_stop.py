@@ -42,6 +42,7 @@ def start_all(cluster, code):
     cluster.start()
 
 
+@pytest.mark.soak
 def test_a_held_cluster_of_0_8_refuses_a_rolling_upgrade_and_comes_up_after_a_full_stop(tmp_path):
     old = code_of(VERSION_0_8)
     with Cluster.create(tmp_path, 3, TRIMMING | {"hold_upgrades": True}) as cluster:

@@ -89,7 +89,8 @@ def test_the_last_node_gets_a_warning_and_its_hold_is_enough(released, tmp_path)
         finish(cluster, released)
 
 
-@pytest.mark.parametrize("restoring", ["released", pytest.param("current", marks=pytest.mark.soak)])
+@pytest.mark.soak
+@pytest.mark.parametrize("restoring", ["released", "current"])
 def test_the_release_runs_on_a_restored_backup_of_a_held_upgrade(released, tmp_path, restoring):
     with Cluster.create(tmp_path, 1, ONE_SHARD) as cluster:
         (node,) = cluster.nodes

@@ -30,6 +30,7 @@ from tests.support.forks import run_cli
 from tests.support.gateways import create_gateway
 from tests.support.network import run
 from tests.support.nodes import Cluster
+from tests.support.releases import LATEST_RELEASE
 from tests.support.secure import Certificates, channel_of_loop
 from tests.support.upgrades import SETTINGS
 from tests.support.waiting import wait_for
@@ -37,7 +38,6 @@ from tests.support.waiting import wait_for
 HOSTS = ["10.77.0.1", "10.77.0.2", "10.77.0.3"]
 GATEWAY_HOST = "10.77.0.4"
 HTTP_PORT, MQTT_PORT, REMOTING_PORT = 7072, 8883, 9876
-LAST_OPEN_RELEASE = "01a328a0"
 PATIENCE_S = 300
 ADVICE = "tallymq auth recover"
 
@@ -145,9 +145,9 @@ def new_cluster(folder):
 
 
 def upgrade_of_an_open_cluster(folder):
-    """After the step of "Upgrading", anonymous programs notice nothing of a rolling upgrade."""
+    """Once the operator has opened a cluster, anonymous programs notice nothing of a rolling upgrade."""
     site = Site(folder, node_count=3)
-    released = export(LAST_OPEN_RELEASE, folder / "released")
+    released = export(LATEST_RELEASE, folder / "released")
     current = {server.name: server.environment for server in site.servers}
     for server in site.servers:
         server.environment = server.environment | released
@@ -166,6 +166,9 @@ def upgrade_of_an_open_cluster(folder):
 
     with Cluster(site.servers), ThreadPoolExecutor(1) as pool:
         site.start()
+        site.as_administrator("auth", "enable", "--audit-only")
+        for server in site.servers:
+            wait_for("the new mode", lambda server=server: site.fetch(server, "/v1/topics")[0] == 200)
         with site.client(service="billing") as tally:
             tally.declare_topic("orders")
             tally.consumer("orders")(lambda message: received.add(message.json()))
@@ -173,7 +176,6 @@ def upgrade_of_an_open_cluster(folder):
             sending = pool.submit(send)
             try:
                 wait_for_traffic()
-                site.as_administrator("auth", "enable", "--audit-only")
                 for server in site.servers:
                     if server is not site.gateway:
                         wait_for("consent", lambda name=server.name: tally.admin.ok_to_stop([name]).ok, PATIENCE_S)
@@ -188,7 +190,7 @@ def upgrade_of_an_open_cluster(folder):
             wait_for("the last messages", lambda: received == sent, PATIENCE_S)
         assert site.fetch(site.gateway, "/v1/topics/orders/messages", b"{}")[0] < 300
 
-        # This is what the programs would have met without the step.
+        # This is what the programs would have met in a closed cluster.
         site.as_administrator("auth", "disable", "--yes")
         for server in site.servers:
             wait_for("the new mode", lambda server=server: site.fetch(server, "/v1/topics")[0] == 401)

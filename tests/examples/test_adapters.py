@@ -315,9 +315,8 @@ PARTS = (("python", ""), ("testing", "testing"), ("site_project", "site_project"
 """Each folder to check, with its extra import path. They are separate because module names repeat."""
 
 
-@pytest.mark.sample(1)
+@pytest.mark.soak
 @pytest.mark.parametrize(("part", "path"), PARTS)
-@pytest.mark.long
 def test_users_code_that_follows_the_examples_is_clean_under_mypy_strict(users: Path, part: str, path: str) -> None:
     folders = ["site", *([path] if path else [])]
     environment = {"MYPYPATH": os.pathsep.join(folders), "PYTHONPATH": str(users / "site_project")}

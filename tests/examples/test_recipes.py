@@ -166,6 +166,7 @@ def shop(cluster, monkeypatch):
         yield Shop(stack, postgres.url, partner)
 
 
+@pytest.mark.soak
 @pytest.mark.needs_postgres
 def test_the_recipes_are_exact_although_a_worker_is_killed_in_each(shop, cluster, bare_cli, tmp_path):
     shop.serve(CUSTOMERS[:6])
@@ -216,6 +217,7 @@ def test_a_failure_of_the_partner_uses_no_attempt_before_the_deadline(shop):
     assert shop.rows("payment") == [(REFUSED_ONCE, "done"), (CUT_OFF_ONCE, "done")]
 
 
+@pytest.mark.soak
 def test_each_period_has_one_message_and_a_period_without_the_broker_has_none(tmp_path):
     recipe = preamble("periodic.py", PERIODIC) + PERIODIC
     output = tmp_path / "handled"

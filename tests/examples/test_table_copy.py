@@ -73,17 +73,18 @@ def writers(db):
         each.result()
 
 
-def route(source, copy, kills, mark):
-    return pytest.param(source, copy, kills, marks=[mark, *MARKS[source], *MARKS[copy]])
+def route(source, copy, kills):
+    return pytest.param(source, copy, kills, marks=[*MARKS[source], *MARKS[copy]])
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("source_product", "copy_product", "kills"),
     [
-        route("postgresql", "mariadb", 1, pytest.mark.long),
-        route("mariadb", "postgresql", 1, pytest.mark.soak),
-        route("postgresql", "mysql", 4, pytest.mark.soak),
-        route("mysql", "postgresql", 4, pytest.mark.soak),
+        route("postgresql", "mariadb", 1),
+        route("mariadb", "postgresql", 1),
+        route("postgresql", "mysql", 4),
+        route("mysql", "postgresql", 4),
     ],
 )
 def test_the_copy_equals_its_source(sink_databases, source_product, copy_product, kills, tmp_path):

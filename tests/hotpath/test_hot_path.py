@@ -26,7 +26,7 @@ def test_a_transfer_stays_close_to_its_baseline_of_steps(load: transfers.Load) -
     assert not worse, line
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_nine_nodes_stay_close_to_their_baseline() -> None:
     line, worse = SIZES.compare(sizes.name_of(9), sizes.run(9))
     print(line)

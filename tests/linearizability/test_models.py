@@ -33,6 +33,7 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_models(tmp_path_factory.mktemp("models"))
 
 
+@pytest.mark.soak
 def test_the_models_are_clean_and_their_own_tests_pass() -> None:
     vetted, tested = go("vet", "./..."), go("test", "-count=1", "./...")
     assert vetted.returncode == 0, vetted.stderr

@@ -256,8 +256,8 @@ def test_another_producer_decides_for_one_that_was_killed(world):
     assert [each["id"] for each in world.receive("heirs", 1)] == [orphan["id"]]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("language", [pytest.param(each, marks=MARKS[each]) for each in MARKS])
-@pytest.mark.sample(1)
 def test_a_wrong_secret_and_another_namespace_are_rejected(signed_deployment, tmp_path, language):
     own = signed_deployment.configurations[language]
     with Tally(signed_deployment.cluster.url, **signed_deployment.credential) as tally:

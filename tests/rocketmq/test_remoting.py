@@ -40,7 +40,7 @@ def world(deployment, java):
         java.printed("checked")
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_a_java_program_sends_in_transactions_and_consumes_with_retries(tmp_path):
     with ExitStack() as stack:
         cluster, endpoints = stack.enter_context(remoting_cluster(tmp_path / "nodes", 1))

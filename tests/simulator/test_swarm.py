@@ -113,9 +113,8 @@ def test_a_command_that_does_nothing_is_not_counted() -> None:
         assert not coverage.took_effect(command, result, written)
 
 
-@pytest.mark.long
+@pytest.mark.soak
 @pytest.mark.parametrize("name", SCENARIOS)
-@pytest.mark.sample(4)
 def test_the_commands_take_effect_and_the_features_meet(name: str) -> None:
     """Seeds run in order until all has happened, since any change of timing changes what one seed does."""
     plan, meetings = SCENARIOS[name]

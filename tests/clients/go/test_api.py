@@ -26,6 +26,7 @@ def breaks(released: Path, current: Path) -> list[str]:
     return [line for line in report.splitlines() if not NEW_CALL.fullmatch(line)]
 
 
+@pytest.mark.soak
 @pytest.mark.needs_release
 def test_apidiff_finds_no_incompatible_change_since_the_last_release(tmp_path):
     unpack_commit(f"{LATEST_RELEASE}:clients/go", tmp_path)

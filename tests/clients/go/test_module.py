@@ -26,6 +26,7 @@ def test_gofmt_and_go_vet_find_nothing():
     go(INTEGRATION, "vet", "-tags=libsqlite3", "./...")
 
 
+@pytest.mark.soak
 def test_staticcheck_finds_nothing():
     assert run_go_tool(GO_LIBRARY, pinned_go_tool("staticcheck"), "./...") == ""
 

@@ -35,8 +35,12 @@ ORDERS = """
 import contextlib, itertools, tallymq.django
 from django.db import transaction
 from kombu.exceptions import OperationalError
+from shop.models import Charge, Order
 from shop.orders import place_order
+from tests.support.waiting import wait_for
 for number in itertools.count():
+    # Through an outbox, the shop would outrun its worker by thousands of orders.
+    wait_for("the worker", lambda: Order.objects.count() - Charge.objects.count() < 300, 600)
     block = tallymq.django.atomic if number % 2 else transaction.atomic
     with contextlib.suppress(ValueError, OperationalError, tallymq.TallyError), block():
         place_order(number % 5)

@@ -526,7 +526,7 @@ def test_service_and_topics_in_the_settings(memory_broker: Broker) -> None:
             tally()._topics.clear()
 
 
-@pytest.mark.long
+@pytest.mark.soak
 @UNAWAITED
 @pytest.mark.parametrize("django_bank", ["default"], indirect=True)
 @pytest.mark.parametrize("is_plain", [False, True], ids=["tallymq's block", "Django's block"])

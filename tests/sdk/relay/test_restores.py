@@ -180,6 +180,8 @@ def test_a_backup_of_an_older_relay_needs_a_trace_of_its_former_name(db: Db, cop
     """The former database is gone, and only its heartbeat is left."""
     db.run(lineage.heartbeat(db.dialect))
     former = Identity(db.dialect, "shop.public" if db.dialect == "postgresql" else "shop", "").stamp
+    # That relay has recorded no instance.
+    db.do("DELETE FROM tallymq_relay WHERE owner <> 'server'")
     db.do(f"UPDATE tallymq_relay SET producer_group = 'server {former.database:016x} 0'")
     db.do("INSERT INTO tallymq_intake VALUES ('tallymq_messages', 'relay-1', 1)", ROW)
     dump = copies.dump(db)

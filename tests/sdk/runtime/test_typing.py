@@ -81,7 +81,7 @@ tally.receive("t", group="g", concurrency=2)
 """
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_the_api_type_checks_strictly_and_tells_mistakes(tmp_path: Path) -> None:
     home = Path(tallymq.__file__).parent
     # mypy follows symbolic links, but not every kind of editable installation.

@@ -228,7 +228,7 @@ def test_on_a_terminal_the_log_is_for_people(tmp_path: Path, folder: Path, monke
     assert "{" not in ready
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_no_secret_is_in_the_sentence_of_a_node_that_cannot_start(
     tmp_path: Path, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

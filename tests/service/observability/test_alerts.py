@@ -277,6 +277,7 @@ OUTAGES = {
 }
 
 
+@pytest.mark.soak
 @pytest.mark.needs_promtool
 def test_each_alert_fires_on_its_outage_and_no_other(tmp_path: Path) -> None:
     assert {name for _, firing in OUTAGES.values() for name in firing} == set(rules())
