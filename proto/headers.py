@@ -51,6 +51,8 @@ class _Times(Protocol):
     @property
     def skip_horizon_ms(self) -> int: ...
     @property
+    def skip_horizon_restored(self) -> bool: ...
+    @property
     def replay_epoch(self) -> int: ...
 
 
@@ -93,7 +95,8 @@ def returning_time_ms(delivery: _Times, record: messaging_pb2.Record, first_copy
     """Return the time by which a skip horizon judges a key-ordered message that was not redriven, or 0 if none does."""
     # The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
     is_wanted = delivery.visible_time_ms <= delivery.skip_horizon_ms
-    if is_wanted or delivery.replay_epoch or record.resent_by_hand:
+    may_be_lost = 0 < record.first_copy_time_ms <= delivery.skip_horizon_ms and not delivery.skip_horizon_restored
+    if is_wanted or may_be_lost or delivery.replay_epoch or record.resent_by_hand:
         return 0
     return first_copy_ms or (delivery.visible_time_ms if delivery.inherited_time_ms else 0)
 

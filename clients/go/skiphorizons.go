@@ -33,7 +33,12 @@ func (m *Delivery) returningMs() int64 {
 	batch := m.batch
 	// The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
 	isWanted := batch.VisibleTimeMs <= batch.SkipHorizonMs
-	if m.FencingToken == 0 || isWanted || batch.ReplayEpoch != 0 || batch.Records.Records[m.number].ResentByHand {
+	if m.FencingToken == 0 || isWanted || batch.ReplayEpoch != 0 {
+		return 0
+	}
+	record := batch.Records.Records[m.number]
+	mayBeLost := record.FirstCopyTimeMs != 0 && record.FirstCopyTimeMs <= batch.SkipHorizonMs && !batch.SkipHorizonRestored
+	if mayBeLost || record.ResentByHand {
 		return 0
 	}
 	if batch.InheritedTimeMs != 0 {

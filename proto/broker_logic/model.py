@@ -161,6 +161,7 @@ class Delivered(Struct, frozen=True):
     last_attempt: bool = False
     inherited_time_ms: int = 0
     skip_horizon_ms: int = 0
+    skip_horizon_restored: bool = False
 
 
 class SessionOptions(Struct, frozen=True):

@@ -17,6 +17,7 @@ from tests.conformance.rig import Rig
 from tests.conformance.second_copies import apply_only_shipped, expect_refused_copy
 from tests.support.nodes import Cluster
 from tests.support.restores import restore
+from tests.support.sdk.keeping import shop_of
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import WAIT_S, wait_for
 
@@ -87,6 +88,51 @@ def test_a_message_that_was_skipped_after_the_backup_is_not_applied(library, sta
 
     rig.expect_handled("shipped", "delivered", dead=("paid",))
     expect_refused_copy(rig, "paid", SKIPPED_BEFORE)
+
+
+@pytest.mark.parametrize("library", ["Python", *IN_THE_SOAK])
+@pytest.mark.parametrize("skips", ["before the backup", pytest.param("after the backup", marks=pytest.mark.soak)])
+def test_a_resend_brings_the_lost_messages_and_not_the_skipped_ones(library, skips, stack, database, tmp_path):
+    cluster, rig = site(stack, tmp_path, "paris", library, database)
+    broker = rig.broker
+    shop = stack.enter_context(shop_of(cluster.url, broker.incoming))
+    if skips == "after the backup":
+        broker.admin.create_backup(tmp_path / "backups")
+    shop.send({"label": "paid"}, key="order")
+    broker.admin.reset_group(broker.group, broker.incoming, to="latest")
+    if skips == "before the backup":
+        broker.admin.create_backup(tmp_path / "backups")
+    shop.send({"label": "shipped"}, key="order")
+    let_paid_die(cluster, rig)
+    shop.send({"label": "delivered"}, key="order")
+    restore(cluster, tmp_path / "backups")
+
+    wait_for("the resend", lambda: broker.lag() >= 3, WAIT_S)
+    rig.start(node=cluster.addresses)
+    rig.drain()
+
+    rig.expect_handled("shipped", "delivered", dead=("paid",))
+
+
+@pytest.mark.parametrize("library", ["Python", *IN_THE_SOAK])
+def test_a_horizon_from_after_the_restore_stops_no_lost_message(library, stack, database, tmp_path):
+    cluster, rig = site(stack, tmp_path, "paris", library, database)
+    broker = rig.broker
+    broker.admin.create_backup(tmp_path / "backups")
+    link = Link(stack.enter_context(TcpProxy(cluster.addresses)))
+    shop = stack.enter_context(shop_of(f"tally://{link.proxy.address}", broker.incoming, forwarding="always"))
+    shop.send({"label": "lost"}, key="order")
+    link.refuse()
+    restore(cluster, tmp_path / "backups")
+    broker.send("skipped", key="order")
+    broker.admin.reset_group(broker.group, broker.incoming, to="latest")
+
+    link.heal()
+    wait_for("the resend", broker.lag, WAIT_S)
+    rig.start(node=cluster.addresses)
+    rig.drain()
+
+    rig.expect_handled("lost")
 
 
 def test_a_dead_letter_of_the_backup_may_have_been_overtaken_by_a_lost_message(stack, database, tmp_path):

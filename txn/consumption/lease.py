@@ -190,7 +190,7 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
     if found and queue.ordered_by_key:
         found = list(failover.mark_inherited(draft, queue, found))
         if horizon_ms := growth.skip_horizon_ms(draft, cursor_id, cursor, queue):
-            found = [replace(span, skip_horizon_ms=horizon_ms) for span in found]
+            found = skip_horizon.mark(draft, found, horizon_ms)
     if found:
         cursor = replace(cursor, lease_last=_last_token(command, token, found))
     if cursor is not known:

@@ -14,12 +14,13 @@ from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.in_flight import entries_at
 from tallymq.txn.model import keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.state import CursorState, GroupState, QueueState
+from tallymq.txn.model.outcomes import LeasedSpan
+from tallymq.txn.model.state import CursorState, EpochState, GroupState, QueueState
 from tallymq.txn.model.types import SKIP_HORIZONS_VERSION
 
 UNRECORDED = " (not recorded in the inbox)"
 """Ends the reason of a dead letter if its consumer could not store its dead-letter rows."""
-REPLY_MS_MAX = 1_000
+REPLY_MS_MAX = 10_000
 """A shipper dates a message when the broker has replied, which is up to this long after it became visible."""
 
 
@@ -38,9 +39,21 @@ def raised(draft: Draft, cursor_id: bytes, cursor: CursorState, end_offset: int)
 def before_lease(draft: Draft, cursor_id: bytes, cursor: CursorState, group: GroupState) -> CursorState:
     """Return a key-ordered cursor with its horizon. Call this before the cursor takes the group's current filter."""
     was_filtered = cursor.filter_id not in (unhandled.NO_FILTER, unhandled.UNKNOWN_FILTER)
-    if was_filtered and cursor.filter_id != unhandled.filter_id(group, cursor.topic):
+    # A cursor that has followed another site keeps its old filter id. That site has its own horizon.
+    has_read_here = cursor.next_offset > cursor.followed_until
+    if was_filtered and has_read_here and cursor.filter_id != unhandled.filter_id(group, cursor.topic):
         return raised(draft, cursor_id, cursor, cursor.next_offset)
     return raised(draft, cursor_id, cursor, 0) if cursor.skip_horizon_ms is None else cursor
+
+
+def mark(draft: Draft, spans: list[LeasedSpan], horizon_ms: int) -> list[LeasedSpan]:
+    """Return the spans with a horizon, and with whether that is from before the last restore or recovery.
+
+    A later horizon also spans the time whose messages the cluster has lost. So does one that a second site has raised.
+    Neither says anything about a message that is resent from that time.
+    """
+    is_restored = horizon_ms < (draft.get(keys.EPOCH, EpochState) or EpochState()).epoch
+    return [replace(span, skip_horizon_ms=horizon_ms, is_horizon_restored=is_restored) for span in spans]
 
 
 def _time_before(draft: Draft, cursor_id: bytes, cursor: CursorState, end_offset: int) -> int:

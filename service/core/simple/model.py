@@ -119,11 +119,11 @@ class Received(StoredMessage, frozen=True):
     last_attempt: bool = False
     """Whether a nack makes it a dead letter."""
     original_outbox_id: str = ""
+    """In a replay epoch, `outbox_id` without the epoch, as a later copy has it. Otherwise empty."""
     inherited_time_ms: int = 0
     may_have_returned: bool = False
     skip_horizon_ms: int = 0
     returning_time_ms: int = 0
-    """In a replay epoch, `outbox_id` without the epoch, as a later copy has it. Otherwise empty."""
 
 
 class Read(Struct, frozen=True):

@@ -127,9 +127,10 @@ def test_a_redrive_takes_such_a_copy_only_on_request(receiver, upstream):
 
 
 def test_a_batch_leaves_out_such_a_copy_and_takes_a_newer_one(receiver, upstream):
-    batches = []
+    handled = []
     upstream.send(PAID)
     skip(receiver)
+    upstream.send(SHIPPED)
     upstream.held_back = {DELIVERED}
     upstream.send(DELIVERED)
     upstream.held_back = set()
@@ -137,11 +138,11 @@ def test_a_batch_leaves_out_such_a_copy_and_takes_a_newer_one(receiver, upstream
 
     with Tally(receiver.url, inbox=receiver.inbox) as tally:
         record = tally.consumer(receiver.name, group=receiver.name, batch=10, retry=Retry(1))
-        record(lambda messages, _db: batches.append([each.json() for each in messages]))
+        record(lambda messages, _db: handled.extend(each.json() for each in messages))
         tally.start()
         receiver.wait()
 
-    assert batches == [[DELIVERED]]
+    assert handled == [SHIPPED, DELIVERED]
 
 
 def test_a_reset_delivers_a_copy_that_it_had_skipped(receiver, upstream):

@@ -89,10 +89,12 @@ class Shop:
 
 
 @contextlib.contextmanager
-def shop_of(url: str, topic: str) -> Iterator[Shop]:
+def shop_of(url: str, topic: str, **options) -> Iterator[Shop]:
     with tempfile.TemporaryDirectory(prefix="tallymq-shop-") as folder:
         path = Path(folder, "shop.db")
         with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as db:
             db.executescript(";".join(schema.statements("sqlite")))
-            with Tally(url, group=topic, database=f"sqlite:///{path}", mode="outbox", keep_sent="1h") as tally:
+            with Tally(
+                url, group=topic, database=f"sqlite:///{path}", mode="outbox", keep_sent="1h", **options
+            ) as tally:
                 yield Shop(tally, db, topic)
