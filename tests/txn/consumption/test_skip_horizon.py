@@ -2,7 +2,7 @@
 
 from tallymq.txn.consumption.skip_horizon import REPLY_MS_MAX, UNRECORDED
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.types import SKIP_HORIZONS_VERSION
+from tallymq.txn.model.types import SKIP_HORIZONS_VERSION, GroupOptions
 
 HOUR_MS = 3_600_000
 
@@ -54,3 +54,13 @@ def test_a_dead_letter_from_before_the_upgrade_raises_it(one_queue):
     visible_ms = let_one_die(queue, "closed")
     queue.do(c.RaiseVersion(SKIP_HORIZONS_VERSION))
     assert next_horizon_ms(queue) == visible_ms + REPLY_MS_MAX
+
+
+def test_a_filter_that_has_changed_while_the_group_was_at_another_site_raises_no_horizon(one_queue):
+    queue = one_queue(ordered=True)
+    queue.do(c.UpdateGroup("g", GroupOptions("t", tags="a"), ("tags",)))
+    queue.do(c.JoinGroup("g", "t", 1, (0,), False))
+    queue.do(c.UpdateGroup("g", GroupOptions("t", tags=""), ("tags",)))
+    queue.publish(1)
+    queue.do(c.AdvanceGroup("g", "t", 1, 0, 0, 0, 1))
+    assert next_horizon_ms(queue) == 0
