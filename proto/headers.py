@@ -49,7 +49,7 @@ class _Times(Protocol):
     @property
     def inherited_time_ms(self) -> int: ...
     @property
-    def skip_horizon_ms(self) -> int: ...
+    def skip_horizon_time_ms(self) -> int: ...
     @property
     def skip_horizon_restored(self) -> bool: ...
     @property
@@ -93,12 +93,12 @@ def first_copy_time_ms(topic: str, record: messaging_pb2.Record) -> int:
 
 def returning_time_ms(delivery: _Times, record: messaging_pb2.Record, first_copy_ms: int) -> int:
     """Return the time by which a skip horizon judges a key-ordered message that was not redriven, or 0 if none does."""
-    # The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
-    is_wanted = delivery.visible_time_ms <= delivery.skip_horizon_ms
-    may_be_lost = 0 < record.first_copy_time_ms <= delivery.skip_horizon_ms and not delivery.skip_horizon_restored
-    if is_wanted or may_be_lost or delivery.replay_epoch or record.resent_by_hand:
+    may_be_lost = 0 < record.first_copy_time_ms <= delivery.skip_horizon_time_ms and not delivery.skip_horizon_restored
+    if may_be_lost or delivery.replay_epoch or record.resent_by_hand:
         return 0
-    return first_copy_ms or (delivery.visible_time_ms if delivery.inherited_time_ms else 0)
+    # The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
+    is_wanted = delivery.visible_time_ms <= delivery.skip_horizon_time_ms
+    return first_copy_ms or (delivery.visible_time_ms if delivery.inherited_time_ms and not is_wanted else 0)
 
 
 def outbox_id(topic: str, record: messaging_pb2.Record) -> str:

@@ -797,7 +797,7 @@ class Lease(_message.Message):
     def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_ms: _Optional[int] = ..., no_backoff: bool = ..., reserves_tokens: bool = ...) -> None: ...
 
 class FilteredLease(_message.Message):
-    __slots__ = ("group", "topic", "queue", "consumer", "records_max", "record_bytes_max", "lease_ms", "start_at_latest", "key_records_max", "refund_expired", "start_at_ms", "no_backoff", "reserves_tokens", "topic_id", "filter_version", "first_offset", "count", "skipped")
+    __slots__ = ("group", "topic", "queue", "consumer", "records_max", "record_bytes_max", "lease_ms", "start_at_latest", "key_records_max", "refund_expired", "start_at_ms", "no_backoff", "reserves_tokens", "topic_id", "filter_version", "first_offset", "count", "skipped", "skips_nothing")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
@@ -816,6 +816,7 @@ class FilteredLease(_message.Message):
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    SKIPS_NOTHING_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     queue: int
@@ -834,7 +835,8 @@ class FilteredLease(_message.Message):
     first_offset: int
     count: int
     skipped: bytes
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_ms: _Optional[int] = ..., no_backoff: bool = ..., reserves_tokens: bool = ..., topic_id: _Optional[int] = ..., filter_version: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., skipped: _Optional[bytes] = ...) -> None: ...
+    skips_nothing: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_ms: _Optional[int] = ..., no_backoff: bool = ..., reserves_tokens: bool = ..., topic_id: _Optional[int] = ..., filter_version: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., skipped: _Optional[bytes] = ..., skips_nothing: bool = ...) -> None: ...
 
 class LeasedRange(_message.Message):
     __slots__ = ("topic", "queue", "lease", "first_offset", "count")

@@ -499,7 +499,7 @@ class Message(_Readable):
             milliseconds. A redrive clears it.
         inherited_time_ms: On a key-ordered topic, not 0 if the group may have finished it before a restore of the
             cluster, or at another site. A redrive clears it.
-        skip_horizon_ms: On a key-ordered topic, the time up to which the group has passed over messages of the queue.
+        skip_horizon_time_ms: With key order, the time up to which the group has passed over messages of the queue.
         returning_time_ms: Not 0 if the message returns by itself: the time that an inbox compares with that horizon.
         origin: The cluster that a mirror copied it from, with the same `id`; empty if it was published here.
         repeat: Whether the message comes from a redrive or a repair: see `Repeat`.
@@ -523,7 +523,7 @@ class Message(_Readable):
     original_outbox_id: str = field(default="", kw_only=True)
     first_copy_time_ms: int = field(default=0, kw_only=True)
     inherited_time_ms: int = field(default=0, kw_only=True)
-    skip_horizon_ms: int = field(default=0, kw_only=True)
+    skip_horizon_time_ms: int = field(default=0, kw_only=True)
     returning_time_ms: int = field(default=0, kw_only=True)
 
     @property

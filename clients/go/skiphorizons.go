@@ -31,17 +31,18 @@ type skipHorizons struct {
 // returningMs returns the time by which a skip horizon judges the message, or 0 if none does.
 func (m *Delivery) returningMs() int64 {
 	batch := m.batch
-	// The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
-	isWanted := batch.VisibleTimeMs <= batch.SkipHorizonMs
-	if m.FencingToken == 0 || isWanted || batch.ReplayEpoch != 0 {
+	if m.FencingToken == 0 || batch.ReplayEpoch != 0 {
 		return 0
 	}
 	record := batch.Records.Records[m.number]
-	mayBeLost := record.FirstCopyTimeMs != 0 && record.FirstCopyTimeMs <= batch.SkipHorizonMs && !batch.SkipHorizonRestored
+	resentMs := record.FirstCopyTimeMs
+	mayBeLost := resentMs != 0 && resentMs <= batch.SkipHorizonTimeMs && !batch.SkipHorizonRestored
 	if mayBeLost || record.ResentByHand {
 		return 0
 	}
-	if batch.InheritedTimeMs != 0 {
+	// The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
+	isWanted := batch.VisibleTimeMs <= batch.SkipHorizonTimeMs
+	if batch.InheritedTimeMs != 0 && !isWanted {
 		return cmp.Or(m.firstCopyMs, batch.VisibleTimeMs)
 	}
 	return m.firstCopyMs
@@ -52,17 +53,17 @@ func (m *Delivery) returningMs() int64 {
 func (in *inbox[Tx]) isSkipped(ctx context.Context, m *Delivery) (bool, error) {
 	queue := int64(m.Queue)
 	returningMs := m.returningMs()
-	if returningMs == 0 && m.batch.SkipHorizonMs == 0 {
+	if returningMs == 0 && m.batch.SkipHorizonTimeMs == 0 {
 		return false, nil
 	}
 	in.skips.mu.Lock()
 	byQueue, read := in.skips.byQueue, in.skips.read
 	in.skips.mu.Unlock()
-	isNews := m.batch.SkipHorizonMs > byQueue[queue]
+	isNews := m.batch.SkipHorizonTimeMs > byQueue[queue]
 	if isNews || returningMs != 0 && time.Since(read) >= skipHorizonsCached {
 		err := in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
 			if isNews {
-				err = conn.StoreSkipHorizon(ctx, in.place, queue, m.batch.SkipHorizonMs, in.store.client.broker.nowMs())
+				err = conn.StoreSkipHorizon(ctx, in.place, queue, m.batch.SkipHorizonTimeMs, in.store.client.broker.nowMs())
 			}
 			if err == nil {
 				byQueue, err = conn.SkipHorizons(ctx, in.place)

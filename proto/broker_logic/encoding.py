@@ -108,7 +108,7 @@ def delivery_message(delivered: Delivered) -> frames_pb2.Delivery:
         origin=delivered.origin,
         last_attempt=delivered.last_attempt,
         inherited_time_ms=delivered.inherited_time_ms,
-        skip_horizon_ms=delivered.skip_horizon_ms,
+        skip_horizon_time_ms=delivered.skip_horizon_time_ms,
         skip_horizon_restored=delivered.skip_horizon_restored,
     )
     if (mark := delivered.redrive) is not None:

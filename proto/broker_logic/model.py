@@ -160,7 +160,7 @@ class Delivered(Struct, frozen=True):
     redrive: Redrive | None = None
     last_attempt: bool = False
     inherited_time_ms: int = 0
-    skip_horizon_ms: int = 0
+    skip_horizon_time_ms: int = 0
     skip_horizon_restored: bool = False
 
 

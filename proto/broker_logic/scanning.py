@@ -15,8 +15,9 @@ from tallymq.txn.consumption.in_flight import SPAN_MAX
 from tallymq.txn.model import bits
 from tallymq.txn.model.answers import GroupInfo, QueueInfo
 from tallymq.txn.model.commands import FilteredLease, Lease, UpdateGroup
+from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import LeasedSpan
-from tallymq.txn.model.types import GroupOptions, Reference, View
+from tallymq.txn.model.types import SKIP_HORIZONS_VERSION, GroupOptions, Reference, View
 from tallymq.txn.queries import lookup, resets
 
 STEP_RECORDS_MAX = 256
@@ -181,7 +182,7 @@ class GroupScan:
         self._size += len(records)
         return True
 
-    def command(self, plain: Lease) -> FilteredLease:
+    def command(self, view: View, plain: Lease) -> FilteredLease:
         """Return `plain` with the verdicts."""
         return FilteredLease(
             **asdict(plain),
@@ -190,6 +191,7 @@ class GroupScan:
             first_offset=self._start,
             count=self._size,
             skipped=bits.pack(self._skipped),
+            skips_nothing=self.skips_nothing and reading(view).machine_version() >= SKIP_HORIZONS_VERSION,
         )
 
     def _move_to(self, start: int) -> None:

@@ -67,7 +67,7 @@ def delivery_of(span: LeasedSpan, batch: Sliced, ordered_by_key: bool = False, a
         redrive=span.redrive,
         last_attempt=0 < attempts_max <= span.attempt,
         inherited_time_ms=span.inherited_ms,
-        skip_horizon_ms=span.skip_horizon_ms,
+        skip_horizon_time_ms=span.skip_horizon_ms,
         skip_horizon_restored=span.is_horizon_restored,
     )
 

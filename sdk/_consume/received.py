@@ -50,7 +50,7 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         original_outbox_id=sent_id,
         first_copy_time_ms=first_copy_ms,
         inherited_time_ms=delivery.inherited_time_ms,
-        skip_horizon_ms=delivery.skip_horizon_ms,
+        skip_horizon_time_ms=delivery.skip_horizon_time_ms,
         returning_time_ms=returning_time_ms(delivery, record, first_copy_ms) if may_return else 0,
         is_derived=bool(derived),
         replay_epoch=delivery.replay_epoch,

@@ -40,7 +40,7 @@ class SkipHorizons:
     def is_due(self, messages: Sequence[Message]) -> bool:
         """Return whether `exchange` must commit before these messages are handled."""
         return any(
-            each.skip_horizon_ms > self._stored_ms.get(each.queue, 0)
+            each.skip_horizon_time_ms > self._stored_ms.get(each.queue, 0)
             or (each.returning_time_ms and monotonic() >= self._expiry)
             for each in messages
         )
@@ -51,9 +51,9 @@ class SkipHorizons:
         This needs a transaction of its own. In the handler's it would take MySQL's snapshot, and hold up the queue.
         """
         told = {
-            f"{self._prefix}{each.queue:0{_QUEUE_DIGITS}}{each.skip_horizon_ms:0{_TIME_DIGITS}}": each.queue
+            f"{self._prefix}{each.queue:0{_QUEUE_DIGITS}}{each.skip_horizon_time_ms:0{_TIME_DIGITS}}": each.queue
             for each in messages
-            if each.skip_horizon_ms > self._stored_ms.get(each.queue, 0)
+            if each.skip_horizon_time_ms > self._stored_ms.get(each.queue, 0)
         }
         if told:
             rows = [(name, Place(self._topic, queue)) for name, queue in told.items()]

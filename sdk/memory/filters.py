@@ -64,4 +64,4 @@ def filtered(state: State, plain: Lease, stated: Filter | None) -> Lease:
     scan = GroupScan(info, plain.topic, topic.topic_id, skips_nothing=skips_nothing)
     for _ in scan.advance(view, state.shard.read, plain):
         pass
-    return scan.command(plain)
+    return scan.command(view, plain)

@@ -114,17 +114,26 @@ def test_a_resend_brings_the_lost_messages_and_not_the_skipped_ones(library, ski
     rig.expect_handled("shipped", "delivered", dead=("paid",))
 
 
-@pytest.mark.parametrize("library", ["Python", *IN_THE_SOAK])
-def test_a_horizon_from_after_the_restore_stops_no_lost_message(library, stack, database, tmp_path):
+@pytest.mark.parametrize(
+    ("library", "skips_a_new_one"),
+    [
+        ("Python", True),
+        ("Python", False),
+        *(pytest.param(*each.values, True, marks=each.marks) for each in IN_THE_SOAK),
+    ],
+)
+def test_a_skip_after_the_restore_stops_no_lost_message(library, skips_a_new_one, stack, database, tmp_path):
     cluster, rig = site(stack, tmp_path, "paris", library, database)
     broker = rig.broker
+    broker.send("old", key="order")
     broker.admin.create_backup(tmp_path / "backups")
     link = Link(stack.enter_context(TcpProxy(cluster.addresses)))
     shop = stack.enter_context(shop_of(f"tally://{link.proxy.address}", broker.incoming, forwarding="always"))
     shop.send({"label": "lost"}, key="order")
     link.refuse()
     restore(cluster, tmp_path / "backups")
-    broker.send("skipped", key="order")
+    if skips_a_new_one:
+        broker.send("new", key="order")
     broker.admin.reset_group(broker.group, broker.incoming, to="latest")
 
     link.heal()

@@ -73,7 +73,6 @@ def test_a_removed_node_says_so_and_calls_no_other_down(console, cluster, api):
     console.errors.clear()
 
 
-@pytest.mark.soak
 def test_an_open_page_under_the_focus_shows_the_loss_of_the_majority(browser, cluster, api):
     wait_for("the removal", lambda: api.call("GET /operations")["operations"][0]["stage"].lower().endswith("done"))
     console = Console(browser, address_of(cluster.nodes[0]))

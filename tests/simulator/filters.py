@@ -43,7 +43,7 @@ def _evaluated(plain: Lease, handle: Handle, _: object) -> Lease | None:
     scan, damaged = GroupScan(info, plain.topic, queue.topic_id), list[Reference]()
     for _ in scan.advance(handle.view, partial(_tagged, handle, damaged), plain):
         pass
-    return None if damaged else scan.command(plain)
+    return None if damaged else scan.command(handle.view, plain)
 
 
 class FilteredConsumer(Consumer):

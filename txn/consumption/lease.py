@@ -160,7 +160,7 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
         rejection = offsets.hand_to_leases(draft, cursor_id, cursor, queue)
         return rejection or lease(draft, command)
     if cursor.ordered_by_key:
-        cursor = skip_horizon.before_lease(draft, cursor_id, cursor, group)
+        cursor = skip_horizon.before_lease(draft, command, cursor_id, cursor, group)
     if group.options or cursor.filter_id != unhandled.NO_FILTER:
         cursor = unhandled.under_filter(cursor, group)
     is_blocked = queue.split is not None and growth.is_blocked(draft, command.topic, cursor_id, queue)
@@ -292,8 +292,10 @@ def _new_cursor(
     if command.start_at_ms:
         start = offset_at(draft, keys.queue_id_of(queue.topic_id, number), queue, command.start_at_ms)
     cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
-    cursor = with_kept_epochs(draft, keys.cursor_id_of(queue.topic_id, number, group.number), cursor)
+    cursor_id = keys.cursor_id_of(queue.topic_id, number, group.number)
+    cursor = with_kept_epochs(draft, cursor_id, cursor)
     cursor = unhandled.under_filter(replace(cursor, skipped=unhandled.added((), [(0, start)])), group)
+    cursor = skip_horizon.raised(draft, cursor_id, cursor, start)
     # Stored data: older entries start the tokens of other cursors at 0.
     if queue.ordered_by_key or group.deletion or versioning.known(draft) >= MONOTONIC_TOKENS_VERSION:
         # A token that was issued for a deleted group or topic must not be valid for a new one of the same name.

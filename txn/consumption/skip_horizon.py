@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.in_flight import entries_at
 from tallymq.txn.model import keys
+from tallymq.txn.model.commands import FilteredLease, Lease
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import LeasedSpan
 from tallymq.txn.model.state import CursorState, EpochState, GroupState, QueueState
@@ -36,12 +37,15 @@ def raised(draft: Draft, cursor_id: bytes, cursor: CursorState, end_offset: int)
     return replace(cursor, skip_horizon_ms=max(cursor.skip_horizon_ms or 0, time_ms))
 
 
-def before_lease(draft: Draft, cursor_id: bytes, cursor: CursorState, group: GroupState) -> CursorState:
+def before_lease(draft: Draft, command: Lease, cursor_id: bytes, cursor: CursorState, group: GroupState) -> CursorState:
     """Return a key-ordered cursor with its horizon. Call this before the cursor takes the group's current filter."""
     was_filtered = cursor.filter_id not in (unhandled.NO_FILTER, unhandled.UNKNOWN_FILTER)
     # A cursor that has followed another site keeps its old filter id. That site has its own horizon.
     has_read_here = cursor.next_offset > cursor.followed_until
-    if was_filtered and has_read_here and cursor.filter_id != unhandled.filter_id(group, cursor.topic):
+    # A consumer without a filter gets every message at once. The group loses its filter only later.
+    is_unfiltered = type(command) is FilteredLease and command.skips_nothing
+    has_changed = is_unfiltered or cursor.filter_id != unhandled.filter_id(group, cursor.topic)
+    if was_filtered and has_read_here and has_changed:
         return raised(draft, cursor_id, cursor, cursor.next_offset)
     return raised(draft, cursor_id, cursor, 0) if cursor.skip_horizon_ms is None else cursor
 
@@ -52,7 +56,7 @@ def mark(draft: Draft, spans: list[LeasedSpan], horizon_ms: int) -> list[LeasedS
     A later horizon also spans the time whose messages the cluster has lost. So does one that a second site has raised.
     Neither says anything about a message that is resent from that time.
     """
-    is_restored = horizon_ms < (draft.get(keys.EPOCH, EpochState) or EpochState()).epoch
+    is_restored = horizon_ms < _epoch_ms(draft)
     return [replace(span, skip_horizon_ms=horizon_ms, is_horizon_restored=is_restored) for span in spans]
 
 
@@ -65,4 +69,11 @@ def _time_before(draft: Draft, cursor_id: bytes, cursor: CursorState, end_offset
         visible_ms = next(entries_at(draft, cursor_id[keys.QUEUE_ID], end_offset - 1)).visible_ms
     else:
         visible_ms = queue.trimmed_ms
-    return min(visible_ms + REPLY_MS_MAX, draft.stamped_ms) if visible_ms else 0
+    if not visible_ms or visible_ms < _epoch_ms(draft):
+        # The messages that followed before a restore may be lost, and then the group has not passed over them.
+        return visible_ms
+    return min(visible_ms + REPLY_MS_MAX, draft.stamped_ms)
+
+
+def _epoch_ms(draft: Draft) -> int:
+    return (draft.get(keys.EPOCH, EpochState) or EpochState()).epoch

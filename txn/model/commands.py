@@ -499,6 +499,8 @@ class FilteredLease(Lease, frozen=True, tag=50):
     first_offset: int = 0
     count: int = 0
     skipped: bytes = b""
+    skips_nothing: bool = False
+    """The filter is another consumer's, and this one does not state it."""
 
 
 class CommitOffset(BaseCommand, frozen=True, tag=210):

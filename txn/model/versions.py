@@ -179,6 +179,7 @@ TABLE = (
     Since(20, QueueTarget, "until_offset"),
     Since(20, c.ResetQueue, "until_offset"),
     Since(21, c.Redeliver, "checked_offsets"),
+    Since(21, c.FilteredLease, "skips_nothing"),
     Since(21, c.ReapplyRange),
     Since(21, c.ResetQueue, "spares_unread"),
     Since(21, Reset, "appends"),

@@ -1886,7 +1886,7 @@ type ReceivedMessage struct {
 	// `inherited_time_ms`, and was not redriven.
 	MayHaveReturned bool `protobuf:"varint,27,opt,name=may_have_returned,json=mayHaveReturned,proto3" json:"may_have_returned,omitempty"`
 	// On a key-ordered topic, the group has passed over messages of this queue up to this time. An inbox stores it.
-	SkipHorizonMs int64 `protobuf:"varint,28,opt,name=skip_horizon_ms,json=skipHorizonMs,proto3" json:"skip_horizon_ms,omitempty"`
+	SkipHorizonTimeMs int64 `protobuf:"varint,28,opt,name=skip_horizon_time_ms,json=skipHorizonTimeMs,proto3" json:"skip_horizon_time_ms,omitempty"`
 	// Not 0 if the message returns by itself: the time to compare with the stored skip horizon.
 	ReturningTimeMs int64  `protobuf:"varint,29,opt,name=returning_time_ms,json=returningTimeMs,proto3" json:"returning_time_ms,omitempty"`
 	Origin          string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"` // The cluster that a mirror copied it from; empty if it was published here.
@@ -2113,9 +2113,9 @@ func (x *ReceivedMessage) GetMayHaveReturned() bool {
 	return false
 }
 
-func (x *ReceivedMessage) GetSkipHorizonMs() int64 {
+func (x *ReceivedMessage) GetSkipHorizonTimeMs() int64 {
 	if x != nil {
-		return x.SkipHorizonMs
+		return x.SkipHorizonTimeMs
 	}
 	return 0
 }
@@ -2725,7 +2725,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\x12\x1e\n" +
 	"\vmax_per_key\x18\x0e \x01(\rR\tmaxPerKeyJ\x04\b\f\x10\r\"G\n" +
 	"\fReceiveReply\x127\n" +
-	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\x8e\b\n" +
+	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\x97\b\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -2754,8 +2754,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\flast_attempt\x18\x18 \x01(\bR\vlastAttempt\x12,\n" +
 	"\x12original_outbox_id\x18\x19 \x01(\tR\x10originalOutboxId\x12*\n" +
 	"\x11inherited_time_ms\x18\x1a \x01(\x03R\x0finheritedTimeMs\x12*\n" +
-	"\x11may_have_returned\x18\x1b \x01(\bR\x0fmayHaveReturned\x12&\n" +
-	"\x0fskip_horizon_ms\x18\x1c \x01(\x03R\rskipHorizonMs\x12*\n" +
+	"\x11may_have_returned\x18\x1b \x01(\bR\x0fmayHaveReturned\x12/\n" +
+	"\x14skip_horizon_time_ms\x18\x1c \x01(\x03R\x11skipHorizonTimeMs\x12*\n" +
 	"\x11returning_time_ms\x18\x1d \x01(\x03R\x0freturningTimeMs\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +

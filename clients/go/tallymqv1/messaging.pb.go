@@ -4138,7 +4138,7 @@ type Delivery struct {
 	InheritedTimeMs int64 `protobuf:"varint,23,opt,name=inherited_time_ms,json=inheritedTimeMs,proto3" json:"inherited_time_ms,omitempty"`
 	// On a key-ordered topic, the group has passed over messages up to this time, as in a reset or a purge; 0 = none. An
 	// inbox stores it, and refuses such a message if it returns. [Unix ms, 0 to 2^63 - 1]
-	SkipHorizonMs int64 `protobuf:"varint,24,opt,name=skip_horizon_ms,json=skipHorizonMs,proto3" json:"skip_horizon_ms,omitempty"`
+	SkipHorizonTimeMs int64 `protobuf:"varint,24,opt,name=skip_horizon_time_ms,json=skipHorizonTimeMs,proto3" json:"skip_horizon_time_ms,omitempty"`
 	// Whether that horizon is from before the cluster's last restore or recovery. Otherwise it may span lost messages, and
 	// does not apply to what an outbox shipper sends again.
 	SkipHorizonRestored bool `protobuf:"varint,25,opt,name=skip_horizon_restored,json=skipHorizonRestored,proto3" json:"skip_horizon_restored,omitempty"`
@@ -4340,9 +4340,9 @@ func (x *Delivery) GetInheritedTimeMs() int64 {
 	return 0
 }
 
-func (x *Delivery) GetSkipHorizonMs() int64 {
+func (x *Delivery) GetSkipHorizonTimeMs() int64 {
 	if x != nil {
-		return x.SkipHorizonMs
+		return x.SkipHorizonTimeMs
 	}
 	return 0
 }
@@ -6171,7 +6171,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"openLeases\x12\x1c\n" +
 	"\theartbeat\x18\b \x01(\bR\theartbeat\x12F\n" +
 	"\x10handler_conflict\x18\a \x01(\v2\x1b.tallymq.v1.HandlerConflictR\x0fhandlerConflictB\a\n" +
-	"\x05reply\"\xdb\x06\n" +
+	"\x05reply\"\xe4\x06\n" +
 	"\bDelivery\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12!\n" +
@@ -6198,8 +6198,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x0erepair_time_ms\x18\x14 \x01(\x03R\frepairTimeMs\x12\x1b\n" +
 	"\tskip_held\x18\x15 \x01(\bR\bskipHeld\x12!\n" +
 	"\flast_attempt\x18\x16 \x01(\bR\vlastAttempt\x12*\n" +
-	"\x11inherited_time_ms\x18\x17 \x01(\x03R\x0finheritedTimeMs\x12&\n" +
-	"\x0fskip_horizon_ms\x18\x18 \x01(\x03R\rskipHorizonMs\x122\n" +
+	"\x11inherited_time_ms\x18\x17 \x01(\x03R\x0finheritedTimeMs\x12/\n" +
+	"\x14skip_horizon_time_ms\x18\x18 \x01(\x03R\x11skipHorizonTimeMs\x122\n" +
 	"\x15skip_horizon_restored\x18\x19 \x01(\bR\x13skipHorizonRestored\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\"\xb8\x03\n" +
 	"\fFetchRequest\x12%\n" +

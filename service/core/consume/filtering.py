@@ -80,4 +80,4 @@ class FilteredLeases:
             return Rejection.FILTER_CHANGED
         if self.scan.skips_all:
             self._rest = asyncio.get_running_loop().call_later(REST_S, self._on_rested)
-        return await self._cluster.ask(shard, self.scan.command(plain))
+        return await self._cluster.ask(shard, self.scan.command(shard.view, plain))

@@ -122,7 +122,7 @@ class Received(StoredMessage, frozen=True):
     """In a replay epoch, `outbox_id` without the epoch, as a later copy has it. Otherwise empty."""
     inherited_time_ms: int = 0
     may_have_returned: bool = False
-    skip_horizon_ms: int = 0
+    skip_horizon_time_ms: int = 0
     returning_time_ms: int = 0
 
 

@@ -214,7 +214,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             last_attempt=delivered.last_attempt,
             inherited_time_ms=delivered.inherited_time_ms,
             may_have_returned=may_return and bool(sent_id or delivered.inherited_time_ms),
-            skip_horizon_ms=delivered.skip_horizon_ms,
+            skip_horizon_time_ms=delivered.skip_horizon_time_ms,
             returning_time_ms=returning_time_ms(delivered, record, first_copy_ms) if may_return else 0,
             cause=cause_text(group, sent_id or identifier, repair_ms) if group else "",
             derived_hash=_derived_hash(topic, record) if second_id else "",

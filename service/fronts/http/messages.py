@@ -128,7 +128,7 @@ class ReceivedMessage(CheckedMessage):
     original_outbox_id: str
     inherited_time_ms: int
     may_have_returned: bool
-    skip_horizon_ms: int
+    skip_horizon_time_ms: int
     returning_time_ms: int
 
 

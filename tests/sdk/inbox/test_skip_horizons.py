@@ -145,15 +145,15 @@ def test_a_batch_leaves_out_such_a_copy_and_takes_a_newer_one(receiver, upstream
     assert handled == [SHIPPED, DELIVERED]
 
 
-def test_a_reset_delivers_a_copy_that_it_had_skipped(receiver, upstream):
-    upstream.held_back = {PAID}
-    upstream.send(PAID)
-    upstream.held_back = set()
+@on_both
+def test_a_consumer_that_drops_its_filter_refuses_the_copies_that_already_wait(receiver, upstream):
+    upstream.send(PAID, SHIPPED)
+    receiver.consume(tags=f"t{SHIPPED}")
     upstream.reapply()
-    skip(receiver)
-    receiver.reset()
+
     receiver.consume()
-    assert receiver.effects() == [PAID]
+
+    assert receiver.effects() == [SHIPPED]
 
 
 def test_a_resend_by_hand_brings_back_what_was_purged(receiver):

@@ -30,6 +30,15 @@ def test_a_skip_covers_only_the_time_of_its_messages(one_queue):
     assert next_horizon_ms(queue) == visible_ms + REPLY_MS_MAX
 
 
+def test_a_start_at_the_end_covers_no_later_time(one_queue):
+    queue = one_queue(ordered=True)
+    queue.publish(1)
+    queue.do(c.JoinGroup("g", "t", 1, (0,), True))
+    started_ms = queue.now_ms
+    queue.now_ms += HOUR_MS
+    assert next_horizon_ms(queue) == started_ms
+
+
 def test_a_topic_without_key_order_has_no_horizon(one_queue):
     queue = one_queue()
     queue.publish(1)

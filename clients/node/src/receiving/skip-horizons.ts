@@ -28,7 +28,7 @@ export class SkipHorizons {
    */
   async isSkipped(message: Received): Promise<boolean> {
     const returningMs = Number(message.returningTimeMs);
-    const isNews = Number(message.skipHorizonMs) > (this.#byQueue.get(message.queue) ?? 0);
+    const isNews = Number(message.skipHorizonTimeMs) > (this.#byQueue.get(message.queue) ?? 0);
     if (isNews) await this.database.write((db) => this.tables.storeSkipHorizon(db, message));
     if (isNews || (returningMs && this.#expiresAt <= now())) {
       this.#byQueue = await this.database.transaction((db) => this.tables.skipHorizons(db));

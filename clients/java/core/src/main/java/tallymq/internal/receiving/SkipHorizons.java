@@ -39,7 +39,7 @@ final class SkipHorizons {
      */
     boolean isSkipped(Received message) {
         long queue = message.raw().getQueue();
-        long horizonMs = message.raw().getSkipHorizonMs();
+        long horizonMs = message.raw().getSkipHorizonTimeMs();
         long returningMs = message.raw().getReturningTimeMs();
         Reading reading = last;
         boolean isNews = horizonMs > reading.byQueue().getOrDefault(queue, 0L);
