@@ -64,13 +64,13 @@ def reasons(receiver):
     return [each.reason.partition(":")[0] for each in letters]
 
 
-def skip(receiver):
+def reset_to_the_end(receiver):
     hold(receiver)
     receiver.reset(to="latest")
 
 
 def skip_and_grow(receiver):
-    skip(receiver)
+    reset_to_the_end(receiver)
     receiver.admin.update_topic(receiver.name, queues=4)
 
 
@@ -99,7 +99,7 @@ def filter_for_a_while(receiver):
 
 @on_both
 @pytest.mark.parametrize(
-    "pass_over", [skip, skip_and_grow, start_at_the_end, start_like_another, purge, filter_for_a_while]
+    "pass_over", [reset_to_the_end, skip_and_grow, start_at_the_end, start_like_another, purge, filter_for_a_while]
 )
 def test_the_copy_of_a_message_that_was_passed_over_becomes_a_dead_letter(receiver, upstream, pass_over):
     upstream.send(PAID)
@@ -116,7 +116,7 @@ def test_the_copy_of_a_message_that_was_passed_over_becomes_a_dead_letter(receiv
 
 def test_a_redrive_takes_such_a_copy_only_on_request(receiver, upstream):
     upstream.send(PAID)
-    skip(receiver)
+    reset_to_the_end(receiver)
     upstream.reapply()
     receiver.consume()
 
@@ -129,7 +129,7 @@ def test_a_redrive_takes_such_a_copy_only_on_request(receiver, upstream):
 def test_a_batch_leaves_out_such_a_copy_and_takes_a_newer_one(receiver, upstream):
     handled = []
     upstream.send(PAID)
-    skip(receiver)
+    reset_to_the_end(receiver)
     upstream.send(SHIPPED)
     upstream.held_back = {DELIVERED}
     upstream.send(DELIVERED)

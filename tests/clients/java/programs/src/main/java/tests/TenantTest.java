@@ -182,7 +182,7 @@ class TenantTest {
         app.context.registerBean(ListenerInterceptor.class, () -> (_, _) -> {
             throw new IllegalStateException("no such tenant");
         });
-        try (App started = app.start(App.Collector.class)) {
+        try (App started = app.start(ListenerTest.Calls.class, Invoicing.class)) {
             app.send(app.message("A").withKey("k"));
             App.await("the dead letter", () -> !app.deadLetterReasons().isEmpty());
             assertThat(app.deadLetterReasons()).endsWith("no such tenant (not recorded in the inbox)\n");
