@@ -106,6 +106,10 @@ class Link:
         self._found = 0
         self._awaited = text.encode()
 
+    def has_found(self) -> bool:
+        """Return whether a request has had the text of `look_for`."""
+        return bool(self._found)
+
     def set_breakpoint(self, point: Breakpoint) -> None:
         """Put a breakpoint on the selected connection."""
         assert self._found, "the statement did not pass the proxy in plain text: turn TLS and compression off"

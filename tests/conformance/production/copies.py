@@ -52,6 +52,10 @@ def a_known_copy_that_starts_while_the_broker_and_production_are_down_handles_no
         rig.deliver("before").apply()
         staging.start(group=rig.broker.group)
         wait_problem(staging, "another database")
+        # The broker knows a copy once both sides have called again. A waiting consumer's call lasts two seconds.
+        for _ in range(3):
+            rig.broker_link.look_for(second.name)
+            staging.wait_for("the copy's next claim", rig.broker_link.has_found)
         rig.drain()
         staging.stop()
         rig.stop()
