@@ -31,6 +31,7 @@ from tallymq.proto.headers import REJECTED_BEFORE, SKIPPED_BEFORE
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.txn.consumption import unhandled
 from tallymq.txn.consumption.dead_letter import record_at
+from tallymq.txn.consumption.failover import epoch_ms
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.group_options import filter_on, has_consumers_filter
 from tallymq.txn.consumption.growth import family_of
@@ -41,7 +42,7 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.answers import DeadLetterInfo, TopicInfo
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.state import CursorState, DeadState, EpochState, GroupState, QueueEntry, QueueState
+from tallymq.txn.model.state import CursorState, DeadState, GroupState, QueueEntry, QueueState
 from tallymq.txn.model.types import PRIORITIES, Overtaken, Reference, Struct, View
 from tallymq.txn.queries import stored
 
@@ -204,7 +205,7 @@ class Check[Item: (DeadLetterInfo, Finished) = DeadLetterInfo]:
         identity = source.instance, source.sequence, source.first_position + record
         letter = _Letter(identity, key_hash, queues.homes(key_hash, info.queue), position, origin)
         if isinstance(info, DeadLetterInfo) and queues.topic.ordered_by_key:
-            letter.epoch_ms = (queues.draft(info.queue).get(keys.EPOCH, EpochState) or EpochState()).epoch
+            letter.epoch_ms = epoch_ms(queues.draft(info.queue))
         self._letters[index] = letter
 
     def _scan(self, letters: Sequence[_Letter]) -> Iterator[None]:

@@ -49,6 +49,11 @@ def next_token(draft: Draft, cursor: CursorState, queue: QueueState, number: int
     return max(cursor.lease_last, other_site_token_max) + 1
 
 
+def epoch_ms(draft: Draft) -> int:
+    """Return when the cluster was last restored or recovered, or 0."""
+    return (draft.get(keys.EPOCH, EpochState) or EpochState()).epoch
+
+
 def mark_inherited(draft: Draft, queue: QueueState, spans: Iterable[LeasedSpan]) -> Iterator[LeasedSpan]:
     """Yield the spans of a key-ordered queue, with a mark on those that the group may have finished elsewhere.
 
@@ -57,7 +62,7 @@ def mark_inherited(draft: Draft, queue: QueueState, spans: Iterable[LeasedSpan])
 
     The mark is the time since which the cluster has had the message in its present epoch.
     """
-    epoch = (draft.get(keys.EPOCH, EpochState) or EpochState()).epoch
+    epoch = epoch_ms(draft)
     for span in spans:
         is_old = span.visible_ms < draft.stamped_ms - ROUND_TRIP_MS_MIN
         may_have_left = is_old and _is_mirrored(draft, span.topic, queue, span.queue)

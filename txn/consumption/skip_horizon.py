@@ -11,12 +11,13 @@ letters one by one. So they raise the horizon only if such a record may be missi
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import unhandled
+from tallymq.txn.consumption.failover import epoch_ms
 from tallymq.txn.consumption.in_flight import entries_at
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import FilteredLease, Lease
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import LeasedSpan
-from tallymq.txn.model.state import CursorState, EpochState, GroupState, QueueState
+from tallymq.txn.model.state import CursorState, GroupState, QueueState
 from tallymq.txn.model.types import SKIP_HORIZONS_VERSION
 
 UNRECORDED = " (not recorded in the inbox)"
@@ -56,7 +57,7 @@ def mark(draft: Draft, spans: list[LeasedSpan], horizon_ms: int) -> list[LeasedS
     A later horizon also spans the time whose messages the cluster has lost. So does one that a second site has raised.
     Neither says anything about a message that is resent from that time.
     """
-    is_restored = horizon_ms < _epoch_ms(draft)
+    is_restored = horizon_ms < epoch_ms(draft)
     return [replace(span, skip_horizon_ms=horizon_ms, is_horizon_restored=is_restored) for span in spans]
 
 
@@ -69,11 +70,7 @@ def _time_before(draft: Draft, cursor_id: bytes, cursor: CursorState, end_offset
         visible_ms = next(entries_at(draft, cursor_id[keys.QUEUE_ID], end_offset - 1)).visible_ms
     else:
         visible_ms = queue.trimmed_ms
-    if not visible_ms or visible_ms < _epoch_ms(draft):
+    if not visible_ms or visible_ms < epoch_ms(draft):
         # The messages that followed before a restore may be lost, and then the group has not passed over them.
         return visible_ms
     return min(visible_ms + REPLY_MS_MAX, draft.stamped_ms)
-
-
-def _epoch_ms(draft: Draft) -> int:
-    return (draft.get(keys.EPOCH, EpochState) or EpochState()).epoch
