@@ -139,10 +139,12 @@ COLLECT := $(PYTEST) --collect-only -p no:cacheprovider
 	@{ $(COLLECT) tests/sdk tests/cli & $(COLLECT) --ignore tests/sdk --ignore tests/cli || true; wait; } >/dev/null 2>&1
 	@touch $@
 
+# A test that hangs fails after this time, with its stack. One that waits for cold builds can take ten minutes.
+TIME_LIMIT := --timeout 1200
 QUICK := -m 'not long and not soak' --quick --ignore $(CONVENTIONS)
 
 test: .venv/installed .venv/compiled ## The quick tests (ARGS="-k name" selects)
-	@$(IN_MEMORY) $(PYTEST) $(QUICK) $(IN_PARALLEL) $(ARGS)
+	@$(IN_MEMORY) $(PYTEST) $(QUICK) $(TIME_LIMIT) $(IN_PARALLEL) $(ARGS)
 
 # Runs `make PREFIX-PART` for every part, also after one has failed, and names the parts that failed.
 define run_parts
@@ -152,7 +154,7 @@ define run_parts
 	[ -z "$$failed" ] || { echo "Failed:$$failed" >&2; exit 1; }
 endef
 
-long: .venv/installed ## The other tests of CI: real clusters, databases and faults (ARGS="-k name" selects)
+long: .venv/installed ## The other tests of CI: real clusters, databases and faults (ARGS="-k name" or SHARD=0 selects)
 ifdef ARGS
 	@$(PYTEST) -m 'long and not soak' -rA $(ARGS)
 else
@@ -160,13 +162,14 @@ else
 endif
 
 long-tests: .venv/installed
-	@$(IN_MEMORY) $(PYTEST) -m 'long and not soak and not alone' --durations 12 $(IN_PARALLEL)
+	@$(IN_MEMORY) $(PYTEST) -m 'long and not soak and not alone' --durations 12 $(TIME_LIMIT) $(IN_PARALLEL) \
+		$(if $(SHARD),--shard $(SHARD))
 
 catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=oldest or released)
 	@$(PYTEST) --quiet -rN tests/sdk/catalogue/test_catalogue.py::test_$(or $(WITH),current) $(ARGS)
 
 long-faults: .venv/installed
-	@$(PYTEST) -m 'long and not soak and alone' -rA tests/cluster
+	@$(PYTEST) -m 'long and not soak and alone' $(TIME_LIMIT) -rA tests/cluster
 
 long-simulator:
 	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0 --seeds $(SIMULATED_SEEDS)'

@@ -1,6 +1,7 @@
 """Rules for all tests: the three tiers, when a test may be skipped, and the fixtures of several folders.
 
-Unmarked tests run in `make test`, `long` ones in `make long` and `soak` ones in `make soak`. CI runs the first two.
+Unmarked tests run in `make test`, `long` ones in `make long` and `soak` ones in `make soak`. CI runs the first two,
+the long tests in shards: see `tests/support/shards.py`.
 Only a `needs_...` mark may skip a test, and in CI (TALLYMQ_NO_SKIPS=1) a skipped test is a failure.
 A fixture imports what it needs when it runs, so that a run of a few tests starts quickly.
 """
@@ -21,7 +22,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import forks, newest
+from tests.support import forks, newest, shards
 from tests.support.needs import missing
 from tests.support.seeds import SAMPLE_SEED
 
@@ -48,12 +49,17 @@ def hide_contexts(config: pytest.Config) -> None:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="do not import the files whose tests are all long or soak")
+    parser.addoption("--shard", type=int, choices=range(shards.COUNT), help="import only the files of this shard")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Apply --quick. A list of the other files as arguments would make pytest scan a folder again for each."""
-    is_test_file = collection_path.name.startswith("test_") and collection_path.suffix == ".py"
-    if config.option.quick and is_test_file and SLOW_FILE.search(collection_path.read_bytes()):
+    """Apply --quick and --shard. A list of files as arguments would make pytest scan a folder again for each."""
+    if not collection_path.match("test_*.py"):
+        return None
+    if config.option.quick and SLOW_FILE.search(collection_path.read_bytes()):
+        return True
+    shard = config.option.shard
+    if shard is not None and not shards.has_file(shard, collection_path.relative_to(config.rootpath).as_posix()):
         return True
     return None
 

@@ -3,6 +3,9 @@
 import subprocess
 import sys
 
+import pytest
+
+from tests.support import shards
 from tests.support.paths import ROOT
 from tests.support.toolchains import GO_FLAGS
 
@@ -16,6 +19,7 @@ def test_bad():
 """
 
 
+@pytest.mark.long
 def test_the_output_ends_with_the_details_and_the_names_of_the_failures(tmp_path):
     (tmp_path / "test_some.py").write_text(TESTS)
     logs = tmp_path / "build/ci"
@@ -42,3 +46,8 @@ def test_an_unknown_part_is_refused():
 
 def test_go_packages_are_compiled_ahead_with_the_flags_of_the_tests():
     assert f'GOFLAGS="{GO_FLAGS}"' in (ROOT / ".ci/run").read_text("utf-8")
+
+
+def test_the_script_and_the_workflow_know_every_shard():
+    assert f"SHARD_COUNT={shards.COUNT}\n" in (ROOT / ".ci/run").read_text("utf-8")
+    assert f"shard: {list(range(shards.COUNT))}\n" in (ROOT / ".github/workflows/ci.yml").read_text("utf-8")

@@ -45,6 +45,7 @@ def errors_of_make(folder: Path, *arguments: str) -> str:
     return ran.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("pythons", "arguments", "expected"),
     [

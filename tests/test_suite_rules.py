@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import shards
 from tests.support.needs import NEEDS
 from tests.support.promises import PROMISES
 from tests.support.tables import for_each
@@ -189,6 +190,17 @@ def test_only_quick_leaves_out_files_and_only_those_of_other_tiers(tmp_path, opt
     files = [f"import pytest\n{mark}\ndef test_it():\n    pass\n" for mark in marks]
     ran = run(tmp_path, "1", *files, options=("--collect-only", *options))
     assert sorted(re.findall(r"test_(\d)\.py::", ran.stdout)) == list(collected), ran.stdout
+
+
+@pytest.mark.long
+def test_the_shards_together_run_each_file_once(tmp_path):
+    runs = [run(tmp_path, "1", *[PASSES] * 8, options=("--collect-only", f"--shard={n}")) for n in range(shards.COUNT)]
+    collected = [number for ran in runs for number in re.findall(r"test_(\d)\.py::", ran.stdout)]
+    assert sorted(collected) == list("01234567")
+
+
+def test_the_files_of_every_shard_exist():
+    assert [path for path in shards.IN_EVERY_SHARD if not (HERE.parent / path).exists()] == []
 
 
 def names_in_ci(source: str) -> set[str]:

@@ -33,7 +33,11 @@ jobs:
 
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [0, 1, 2, 3]
     container: &debian
       # .ci/provision installs Debian's packages.
       image: debian:12
@@ -82,7 +86,7 @@ jobs:
           curl -fsSL https://archive.apache.org/dist/maven/maven-3/3.10.3/binaries/apache-maven-3.10.3-bin.tar.gz \
             | tar -xz -C "$RUNNER_TEMP"
           echo "$RUNNER_TEMP/apache-maven-3.10.3/bin" >>"$GITHUB_PATH"
-      - run: .ci/run
+      - run: SHARD=${{ matrix.shard }} .ci/run
 
   # Weekly, or on request. Each part has its own job, because together they take hours.
   soak:

@@ -47,6 +47,7 @@ def waiting(folder: Path, library: str, *command: str, wait: str = "wait()") -> 
         running.communicate()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", [MODULE, SCRIPT], ids=["module", "script"])
 @pytest.mark.parametrize("library", ["click", "grpclib"])
 def test_ctrl_c_while_it_imports_is_an_interruption_like_any_other(

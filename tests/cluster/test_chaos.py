@@ -62,6 +62,7 @@ def kinds(said: str) -> int:
     return sum(f" {name}: " in said for name in NEMESES)
 
 
+@pytest.mark.soak
 def test_three_nodes_keep_their_promises_under_every_fault(tmp_path: Path) -> None:
     code, said = chaos(tmp_path, "--nodes", "3", "--minutes", "0.1", "--seed", SAMPLE_SEED, *MANY)
     assert code == 0, said

@@ -37,6 +37,7 @@ async def prepare_across_shards(tab):
     return prepared
 
 
+@pytest.mark.long
 async def test_a_transaction_over_several_topics_is_one_row_with_its_keys(tab, monkeypatch):
     several = await prepare_across_shards(tab)
     single = await prepare(tab.http, ("orders", "alone"))

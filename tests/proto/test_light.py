@@ -30,11 +30,13 @@ def decoded(data, cuts):
     return found, bytes(decoder.buffer)
 
 
+@pytest.mark.long
 @given(MESSAGES, CUTS)
 def test_messages_arrive_whole_and_in_order_however_the_bytes_are_cut(messages, cuts):
     assert decoded(b"".join(light.encode(*each) for each in messages), cuts) == (messages, b"")
 
 
+@pytest.mark.long
 @given(MESSAGES, st.binary(max_size=40), CUTS)
 def test_garbage_spoils_no_earlier_message_and_is_judged_alike_however_it_is_cut(messages, garbage, cuts):
     data = b"".join(light.encode(*each) for each in messages) + garbage

@@ -59,6 +59,7 @@ def test_every_node_reaches_every_shard_while_the_fault_lasts(start, cluster, ki
     assert world.network.blocked
 
 
+@pytest.mark.long
 def test_the_shards_at_both_ends_of_a_cut_link_spread_over_the_other_nodes(start):
     world, silence = start("ab", nodes=5, shards=6)
     silence.cut("a", "b")

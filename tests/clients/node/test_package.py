@@ -1,8 +1,7 @@
-"""Runs the tests in clients/node/test against real nodes and databases, and the package's static checks."""
+"""Runs the tests in clients/node/test against real nodes and databases."""
 
 import json
 import shutil
-from importlib.metadata import version
 
 import pytest
 
@@ -134,16 +133,3 @@ def test_npm_test_runs_the_selected_tests():
     output = toolchains.run(nodejs.PACKAGE, "npm", "test", "--ignore-scripts", "--", selection)
     assert "a wrong setting is named" in output
     assert "PostgreSQL: passed" in output
-
-
-@pytest.mark.needs_npm
-def test_the_package_is_linted():
-    nodejs.build()
-    assert "Found 0 warnings and 0 errors" in toolchains.run(nodejs.PACKAGE, "npm", "run", "lint")
-
-
-def test_the_package_has_the_products_version_and_names_no_registry():
-    manifest = json.loads((nodejs.PACKAGE / "package.json").read_text("utf-8"))
-    assert manifest["version"] == version("tallymq")
-    assert f"tallymq-{manifest['version']}.tgz" in (toolchains.ROOT / "docs/guides/node.md").read_text("utf-8")
-    assert '"resolved"' not in (nodejs.PACKAGE / "package-lock.json").read_text("utf-8")

@@ -59,6 +59,7 @@ async def test_the_log_size_stays_proportional_to_live_data(tmp_path: Path) -> N
         await publish(host.shards[1], count, BODY_BYTES)
 
 
+@pytest.mark.long
 async def test_deleting_dead_letters_frees_their_bodies(tmp_path: Path) -> None:
     settings = settings_for(tmp_path, segment_bytes=MIB, flush_interval_ms=50, compaction_bytes_per_second=1 << 40)
     count = 30

@@ -54,6 +54,7 @@ def test_plain_and_revoked_tasks_are_not_run_again(shop, repair, path):
     assert sum(each.messages for each in found.unchecked if each.reason == "no_inbox") == 2
 
 
+@pytest.mark.long
 def test_the_task_that_a_repaired_task_sends_again_does_not_run_twice(shop, repair, path):
     debit = shop.debit()
 

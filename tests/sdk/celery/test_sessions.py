@@ -232,6 +232,7 @@ def test_a_task_that_was_committed_before_its_queue_existed_is_sent_when_a_worke
     engine.dispose()
 
 
+@pytest.mark.long
 def test_with_an_outbox_a_task_is_committed_during_an_outage(path, monkeypatch):
     monkeypatch.setattr(topics, "OUTBOX_WAIT_S", 0.05)
     url, engine = f"tally://127.0.0.1:{free_port()}", create_engine(f"sqlite:///{path}")

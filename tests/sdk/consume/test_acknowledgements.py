@@ -116,6 +116,7 @@ async def test_a_run_is_acknowledged_together_and_the_next_is_longer(
     assert leased[16:] == [24] * 24
 
 
+@pytest.mark.long
 async def test_a_run_without_an_inbox_stays_short_and_is_acknowledged_at_once(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -231,6 +231,7 @@ def test_many_keys_together_wait_for_no_other_key() -> None:
         assert take(other, 1, *range(30)) == [key_locks.FencingToken(0, key, 1) for key in range(30)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("batch", [10, 1_000])
 def test_the_table_levels_off_over_months_of_new_keys(path: Path, monkeypatch: pytest.MonkeyPatch, batch: int) -> None:
     per_day = 100

@@ -59,6 +59,7 @@ class Node(messaging_pb2_grpc.MessagingServicer):
         return messaging_pb2.LeaseReply(results=[messaging_pb2.LEASE_RESULT_OK] * len(request.ranges))
 
 
+@pytest.mark.long
 async def test_leases_of_a_led_shard_are_extended_while_another_has_no_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leases, "GIVE_UP_S", 3_600.0)
     node = Node(each=1)

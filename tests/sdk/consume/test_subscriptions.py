@@ -32,6 +32,7 @@ def test_each_topic_of_a_group_has_its_own_retry_policy(backend, backend_topic):
     assert [attempts for ((_, _, attempts, _),) in letters] == [3, 1]
 
 
+@pytest.mark.long
 def test_a_retry_policy_that_replaces_another_is_warned_about(cluster, caplog):
     cluster.create_topic("changing")
     for attempts in (3, 3, 5):

@@ -109,6 +109,7 @@ def test_a_rollback_after_a_commit_keeps_the_message(broker, bank, engine, is_se
         assert (outcomes(broker), bank.balance()) == ([("committed", "check")], 900)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bank", ["sqlite"], indirect=True)
 def test_a_rollback_after_a_commit_keeps_each_independent_half_message(broker, bank, engine):
     sessions = sessionmaker(engine)

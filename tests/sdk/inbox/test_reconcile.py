@@ -209,6 +209,7 @@ def test_pruned_rows_and_messages_before_since_are_named_as_unchecked(receiver):
     assert unchecked(receiver.reconcile(since=found.differences[0].time)) == [(0, 2, 2, "since")]
 
 
+@pytest.mark.long
 @on_a_node
 def test_what_retention_removed_is_named_as_unchecked(receiver):
     receiver.create(retention="1s").send(0)

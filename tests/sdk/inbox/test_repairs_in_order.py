@@ -300,6 +300,7 @@ def refuse_a_second_copy(receiver):
     assert applied(receiver) == []
 
 
+@pytest.mark.long
 def test_a_dead_letters_rows_do_not_make_an_unsent_key_uncertain(receiver):
     send(receiver.create(order="key"), 1)
     receiver.rejected = {1}

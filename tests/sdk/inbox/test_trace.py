@@ -201,6 +201,7 @@ def test_pages_have_each_message_of_a_key_once_from_the_newest_on(receiver):
     assert pages == [ids[11:], ids[7:11], ids[3:7], ids[:3]]
 
 
+@pytest.mark.long
 def test_the_newest_messages_of_a_busy_key_are_found_without_reading_the_others(receiver):
     receiver.create()
     for _ in range(60):

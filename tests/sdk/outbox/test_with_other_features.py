@@ -6,6 +6,8 @@ import subprocess
 import sys
 from datetime import timedelta
 
+import pytest
+
 from tallymq import Retry
 from tests.support.sdk.banks import ask
 from tests.support.sdk.outbox import ROWS, Seen, numbers_of, outbox_client
@@ -59,6 +61,7 @@ def test_delays_redrive_replay_and_traces_work_as_with_half_messages(cluster, to
     assert processed <= sent
 
 
+@pytest.mark.long
 def test_a_program_that_exits_without_close_ships_its_rows(cluster, topic, path):
     subprocess.run([sys.executable, "-c", EXITS, cluster.url, path, topic], check=True, timeout=2 * WAIT_S)
     assert ask(path, ROWS) == [(0,)]

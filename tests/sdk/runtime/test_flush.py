@@ -108,6 +108,7 @@ def test_it_leaves_the_outbox_free_for_the_next_process(place, path):
         assert ask(path, "SELECT until_ms FROM tallymq_relay WHERE producer_group = 'shop'") == [(0,)]
 
 
+@pytest.mark.long
 def test_a_row_behind_a_former_name_fails_only_the_flush_of_its_own_process(place, path, caplog):
     put(path, "former", ("transfers", "left", "blocked"))
     with shop(place, path, mode="outbox", shutdown_timeout_s=BRIEF_S) as first:

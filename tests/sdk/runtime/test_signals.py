@@ -80,6 +80,7 @@ signal.raise_signal(signal.SIGTERM)
     assert (ran.returncode, ran.stdout) == (-signal.SIGTERM, "later\n")
 
 
+@pytest.mark.long
 def test_ctrl_c_ends_a_blocking_run_inside_asyncio_run():
     program = """
 import asyncio, signal, tallymq

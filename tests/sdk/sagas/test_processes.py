@@ -269,6 +269,7 @@ async def test_an_async_starter_searches_for_the_reply_and_then_times_out(world)
     assert world.progress.reason == "timed out"
 
 
+@pytest.mark.long
 def test_a_renamed_starter_names_the_sagas_of_its_old_group_until_they_end(world, monkeypatch, caplog):
     monkeypatch.setattr(left_behind, "LOOK_S", 0)
     deploy(world, "done")

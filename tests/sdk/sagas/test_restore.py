@@ -28,6 +28,7 @@ def repair(world, group, topic, path):
     world.settle()
 
 
+@pytest.mark.long
 def test_a_restored_starter_runs_no_later_step_twice(world):
     world.declare(step("a"), step("b"))
     world.start()

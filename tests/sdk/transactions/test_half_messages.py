@@ -27,6 +27,7 @@ def wait_checked(cluster: Cluster, topic: str, checks: int) -> None:
     wait_for(f"{checks} checks", lambda: max(each.checks for each in transactions(cluster, topic)) >= checks)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("other")
 def test_a_held_half_message_is_not_decided_by_checks_and_a_dropped_one_is_rolled_back(
     cluster: Cluster, topic: str, lilei: Path

@@ -249,6 +249,7 @@ async def test_a_lost_node_that_leads_nothing_starts_no_search(site, routes):
     assert routes._search._task is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("site", ["list", "balancer"], indirect=True)
 async def test_if_each_gateway_lacks_another_leader_only_waiting_work_moves_a_client(site):
     async with AsyncTally(site.url, forwarding="always", timeout_s=PATIENCE_S) as tally:

@@ -76,6 +76,7 @@ async def test_a_group_stalls_only_from_when_its_consumers_are_back(instant, run
     assert await stalled(instant) == []
 
 
+@pytest.mark.long
 async def test_a_postponement_raises_no_alarm_even_when_it_ends(instant):
     clock = Clock(instant)
     ranges = await lease_both(instant)
@@ -179,6 +180,7 @@ async def test_a_handler_may_take_as_long_as_the_lease_of_its_group(instant, clo
     assert len(await stalled(instant)) == 1
 
 
+@pytest.mark.long
 async def test_a_planned_retry_raises_no_alarm(instant, clock):
     ranges = await lease_both(instant)
     await instant.messaging.NegativeAcknowledge(

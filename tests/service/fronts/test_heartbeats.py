@@ -35,6 +35,7 @@ async def subscribe(node, heartbeat_ms):
     return stream
 
 
+@pytest.mark.long
 async def test_heartbeats_go_only_to_streams_that_ask(node):
     asking = [await open_stream(node, 1_000) for open_stream in (checks, session, subscribe)]
     plain = await checks(node, 0, "shop")

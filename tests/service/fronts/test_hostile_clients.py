@@ -98,6 +98,7 @@ def test_a_request_of_millions_of_parts_is_refused_before_it_is_parsed(raw: byte
     assert caught.value.detail in (f"more than {fields.ITEMS_MAX} items", "unterminated varint")
 
 
+@pytest.mark.long
 def test_the_headers_of_a_frame_are_limited() -> None:
     """Each header is validated separately, which blocks the event loop."""
     record = M.Record(headers=[M.Header(name="n", value=b"") for _ in range(HEADERS_MAX)])

@@ -118,6 +118,7 @@ async def test_a_check_reaches_the_client_and_its_answer_decides_each_message(in
     await until(lambda: not instant.node.parts.data.checks.sessions)
 
 
+@pytest.mark.long
 async def test_the_http_api_serves_a_transaction_and_a_polled_check_keeps_its_backoff(instant):
     await instant.create_topic("orders")
     async with linked(instant.node.address, listen_http="127.0.0.1:0") as through, aiohttp.ClientSession() as session:

@@ -120,6 +120,7 @@ def test_pages_have_every_message_once_and_the_oldest_first(small_reads, limit):
     assert places == sorted(set(places))
 
 
+@pytest.mark.long
 def test_the_work_does_not_grow_with_the_messages_behind_a_key(monkeypatch):
     monkeypatch.setattr(listing, "BEHIND_MAX", 100)
     group = Group()

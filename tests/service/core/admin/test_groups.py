@@ -319,6 +319,7 @@ async def test_settings_are_on_all_shards_when_the_call_returns(instant, topic):
     assert (info.policies[0] if topic else info).attempts_max == 2
 
 
+@pytest.mark.long
 async def test_a_stale_node_does_not_recreate_a_deleted_group(instant: Running) -> None:
     instant.host.lead(2, "node-2")
     await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP))

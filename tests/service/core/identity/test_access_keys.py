@@ -122,6 +122,7 @@ async def test_a_client_follows_its_file_when_the_key_of_its_open_stream_is_dele
             await tally.publish("orders", b"3")
 
 
+@pytest.mark.long
 async def test_each_publish_and_health_name_a_deleted_key_until_its_file_is_mended(users, tmp_path):
     file = tmp_path / "key"
     file.write_text(old := await users.add_key("alice"))

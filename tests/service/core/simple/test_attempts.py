@@ -51,6 +51,7 @@ async def test_a_message_that_kills_a_simple_consumer_is_the_only_dead_letter(no
     assert await wait_for_dead_letters(node) == 1
 
 
+@pytest.mark.long
 async def test_with_manual_attempts_only_an_announced_suspect_is_charged(node, stub):
     await allow_one_attempt(node)
     await send(stub, *keyed(2))

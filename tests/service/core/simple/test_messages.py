@@ -135,6 +135,7 @@ async def test_replies_stay_below_the_default_limit_of_clients(node, stub):
     assert len({each.id for each in found}) == 2_001
 
 
+@pytest.mark.long
 async def test_a_retried_send_is_stored_once(node, stub):
     # More than 256 queues on one shard need several frames there.
     await create_topic(node.admin, "wide", 1_024)

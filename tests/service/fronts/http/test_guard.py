@@ -42,6 +42,7 @@ async def test_browsers_on_other_sites_and_unknown_hosts_change_nothing(http: Ht
         await http.ok("GET /v1/topics", headers=headers)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [{}, {"listen_http": "127.0.0.1:0"}], ids=["with the API", "apart"])
 async def test_metrics_on_loopback_are_not_served_under_a_foreign_name(tmp_path: Path, options) -> None:
     address = f"127.0.0.1:{free_port()}"
