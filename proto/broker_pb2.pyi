@@ -321,7 +321,7 @@ class ReceiveReply(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[_Union[ReceivedMessage, _Mapping]]] = ...) -> None: ...
 
 class ReceivedMessage(_message.Message):
-    __slots__ = ("id", "topic", "key", "tag", "headers", "body", "compression", "receipt", "attempt", "visible_time_ms", "lease_until_ms", "queue", "offset", "key_hash", "fencing_token", "outbox_id", "replay_epoch", "inbox_id", "priority", "first_copy_time_ms", "suspect", "cause", "derived_hash", "last_attempt", "original_outbox_id", "inherited_time_ms", "may_have_returned", "skip_horizon_time_ms", "returning_time_ms", "origin")
+    __slots__ = ("id", "topic", "key", "tag", "headers", "body", "compression", "receipt", "attempt", "visible_time_ms", "lease_until_ms", "queue", "offset", "key_hash", "fencing_token", "outbox_id", "replay_epoch", "inbox_id", "priority", "first_copy_time_ms", "suspect", "cause", "derived_hash", "last_attempt", "original_outbox_id", "inherited_time_ms", "may_have_returned", "skip_horizon_time_ms", "returning_time_ms", "skip_horizon_source", "may_be_lost", "origin")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -358,6 +358,8 @@ class ReceivedMessage(_message.Message):
     MAY_HAVE_RETURNED_FIELD_NUMBER: _ClassVar[int]
     SKIP_HORIZON_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     RETURNING_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    SKIP_HORIZON_SOURCE_FIELD_NUMBER: _ClassVar[int]
+    MAY_BE_LOST_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     id: str
     topic: str
@@ -388,8 +390,10 @@ class ReceivedMessage(_message.Message):
     may_have_returned: bool
     skip_horizon_time_ms: int
     returning_time_ms: int
+    skip_horizon_source: int
+    may_be_lost: bool
     origin: str
-    def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ..., receipt: _Optional[str] = ..., attempt: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., key_hash: _Optional[str] = ..., fencing_token: _Optional[int] = ..., outbox_id: _Optional[str] = ..., replay_epoch: _Optional[int] = ..., inbox_id: _Optional[str] = ..., priority: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ..., suspect: bool = ..., cause: _Optional[str] = ..., derived_hash: _Optional[str] = ..., last_attempt: bool = ..., original_outbox_id: _Optional[str] = ..., inherited_time_ms: _Optional[int] = ..., may_have_returned: bool = ..., skip_horizon_time_ms: _Optional[int] = ..., returning_time_ms: _Optional[int] = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ..., receipt: _Optional[str] = ..., attempt: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., key_hash: _Optional[str] = ..., fencing_token: _Optional[int] = ..., outbox_id: _Optional[str] = ..., replay_epoch: _Optional[int] = ..., inbox_id: _Optional[str] = ..., priority: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ..., suspect: bool = ..., cause: _Optional[str] = ..., derived_hash: _Optional[str] = ..., last_attempt: bool = ..., original_outbox_id: _Optional[str] = ..., inherited_time_ms: _Optional[int] = ..., may_have_returned: bool = ..., skip_horizon_time_ms: _Optional[int] = ..., returning_time_ms: _Optional[int] = ..., skip_horizon_source: _Optional[int] = ..., may_be_lost: bool = ..., origin: _Optional[str] = ...) -> None: ...
 
 class BroadcastRequest(_message.Message):
     __slots__ = ("topic", "cursor", "max_messages", "wait_ms", "start_at_earliest", "tags", "where", "start_at_time_ms", "decompress")

@@ -51,7 +51,7 @@ class _Times(Protocol):
     @property
     def skip_horizon_time_ms(self) -> int: ...
     @property
-    def skip_horizon_restored(self) -> bool: ...
+    def skip_horizon_source(self) -> int: ...
     @property
     def replay_epoch(self) -> int: ...
 
@@ -93,12 +93,16 @@ def first_copy_time_ms(topic: str, record: messaging_pb2.Record) -> int:
 
 def returning_time_ms(delivery: _Times, record: messaging_pb2.Record, first_copy_ms: int) -> int:
     """Return the time by which a skip horizon judges a key-ordered message that was not redriven, or 0 if none does."""
-    may_be_lost = 0 < record.first_copy_time_ms <= delivery.skip_horizon_time_ms and not delivery.skip_horizon_restored
-    if may_be_lost or delivery.replay_epoch or record.resent_by_hand:
+    if delivery.replay_epoch or record.resent_by_hand:
         return 0
     # The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
     is_wanted = delivery.visible_time_ms <= delivery.skip_horizon_time_ms
     return first_copy_ms or (delivery.visible_time_ms if delivery.inherited_time_ms and not is_wanted else 0)
+
+
+def may_be_lost(delivery: _Times, record: messaging_pb2.Record) -> bool:
+    """Return whether a shipper has resent the record, so that the horizons of the delivery's source do not apply."""
+    return bool(delivery.skip_horizon_source and record.first_copy_time_ms)
 
 
 def outbox_id(topic: str, record: messaging_pb2.Record) -> str:

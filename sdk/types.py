@@ -501,6 +501,8 @@ class Message(_Readable):
             cluster, or at another site. A redrive clears it.
         skip_horizon_time_ms: With key order, the time up to which the group has passed over messages of the queue.
         returning_time_ms: Not 0 if the message returns by itself: the time that an inbox compares with that horizon.
+        skip_horizon_source: A number for the cluster and the epoch in which that horizon has risen.
+        may_be_lost: Whether a shipper has sent it again, so that the horizons of that source do not apply.
         origin: The cluster that a mirror copied it from, with the same `id`; empty if it was published here.
         repeat: Whether the message comes from a redrive or a repair: see `Repeat`.
 
@@ -525,6 +527,8 @@ class Message(_Readable):
     inherited_time_ms: int = field(default=0, kw_only=True)
     skip_horizon_time_ms: int = field(default=0, kw_only=True)
     returning_time_ms: int = field(default=0, kw_only=True)
+    skip_horizon_source: int = field(default=0, kw_only=True)
+    may_be_lost: bool = field(default=False, kw_only=True)
 
     @property
     def inbox_id(self) -> str:

@@ -24,20 +24,14 @@ var errSkippedBefore = errors.New("skipped before: the group has passed over mes
 // skipHorizons is the last reading of an inbox's skip horizons.
 type skipHorizons struct {
 	mu      sync.Mutex
-	byQueue map[int64]int64
+	byQueue tables.SkipHorizons
 	read    time.Time
 }
 
 // returningMs returns the time by which a skip horizon judges the message, or 0 if none does.
 func (m *Delivery) returningMs() int64 {
 	batch := m.batch
-	if m.FencingToken == 0 || batch.ReplayEpoch != 0 {
-		return 0
-	}
-	record := batch.Records.Records[m.number]
-	resentMs := record.FirstCopyTimeMs
-	mayBeLost := resentMs != 0 && resentMs <= batch.SkipHorizonTimeMs && !batch.SkipHorizonRestored
-	if mayBeLost || record.ResentByHand {
+	if m.FencingToken == 0 || batch.ReplayEpoch != 0 || batch.Records.Records[m.number].ResentByHand {
 		return 0
 	}
 	// The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
@@ -52,6 +46,7 @@ func (m *Delivery) returningMs() int64 {
 // it. This precedes the handler's transaction, in which it would take MySQL's snapshot and hold up the queue.
 func (in *inbox[Tx]) isSkipped(ctx context.Context, m *Delivery) (bool, error) {
 	queue := int64(m.Queue)
+	source := int64(m.batch.SkipHorizonSource)
 	returningMs := m.returningMs()
 	if returningMs == 0 && m.batch.SkipHorizonTimeMs == 0 {
 		return false, nil
@@ -59,11 +54,12 @@ func (in *inbox[Tx]) isSkipped(ctx context.Context, m *Delivery) (bool, error) {
 	in.skips.mu.Lock()
 	byQueue, read := in.skips.byQueue, in.skips.read
 	in.skips.mu.Unlock()
-	isNews := m.batch.SkipHorizonTimeMs > byQueue[queue]
+	isNews := m.batch.SkipHorizonTimeMs > byQueue[queue][source]
 	if isNews || returningMs != 0 && time.Since(read) >= skipHorizonsCached {
 		err := in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
 			if isNews {
-				err = conn.StoreSkipHorizon(ctx, in.place, queue, m.batch.SkipHorizonTimeMs, in.store.client.broker.nowMs())
+				nowMs := in.store.client.broker.nowMs()
+				err = conn.StoreSkipHorizon(ctx, in.place, queue, source, m.batch.SkipHorizonTimeMs, nowMs)
 			}
 			if err == nil {
 				byQueue, err = conn.SkipHorizons(ctx, in.place)
@@ -77,5 +73,15 @@ func (in *inbox[Tx]) isSkipped(ctx context.Context, m *Delivery) (bool, error) {
 		in.skips.byQueue, in.skips.read = byQueue, time.Now()
 		in.skips.mu.Unlock()
 	}
-	return returningMs != 0 && returningMs <= byQueue[queue], nil
+	if returningMs == 0 {
+		return false, nil
+	}
+	// This cluster's own horizons span the time that it has lost, so they do not stop what a shipper sends again.
+	mayBeLost := source != 0 && m.batch.Records.Records[m.number].FirstCopyTimeMs != 0
+	for other, horizonMs := range byQueue[queue] {
+		if returningMs <= horizonMs && (!mayBeLost || other != source) {
+			return true, nil
+		}
+	}
+	return false, nil
 }

@@ -161,7 +161,7 @@ class Delivered(Struct, frozen=True):
     last_attempt: bool = False
     inherited_time_ms: int = 0
     skip_horizon_time_ms: int = 0
-    skip_horizon_restored: bool = False
+    skip_horizon_source: int = 0
 
 
 class SessionOptions(Struct, frozen=True):

@@ -1,11 +1,15 @@
 """Builds state machine commands from the API's values, and those values from the state machine's results."""
 
+import zlib
+
 from tallymq.proto.broker_logic.model import Check, ConsumerOptions, Delivered, HalfFrame
 from tallymq.proto.slices import Sliced, are_consecutive, positions_of, visible
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.bits import first
 from tallymq.txn.model.commands import Lease, Prepare, PrepareCoordinator, PrepareOnce, PrepareParticipant
 from tallymq.txn.model.outcomes import LeasedSpan
+
+HORIZON_SOURCE_MAX = 9_999
 
 
 def with_role(plain: Prepare, frame: HalfFrame) -> PrepareCoordinator | PrepareParticipant:
@@ -37,7 +41,9 @@ def lease_command(options: ConsumerOptions, queue: int, records_max: int, record
     )
 
 
-def delivery_of(span: LeasedSpan, batch: Sliced, ordered_by_key: bool = False, attempts_max: int = 0) -> Delivered:
+def delivery_of(
+    span: LeasedSpan, batch: Sliced, ordered_by_key: bool = False, attempts_max: int = 0, cluster_name: str = ""
+) -> Delivered:
     """Return a range's delivery, with only its own records of the batch. Without a group, `attempts_max` is 0."""
     records, crc32c = batch.visible(span.reference.crc32c, span.reference.count, span.selected)
     return Delivered(
@@ -68,8 +74,19 @@ def delivery_of(span: LeasedSpan, batch: Sliced, ordered_by_key: bool = False, a
         last_attempt=0 < attempts_max <= span.attempt,
         inherited_time_ms=span.inherited_ms,
         skip_horizon_time_ms=span.skip_horizon_ms,
-        skip_horizon_restored=span.is_horizon_restored,
+        skip_horizon_source=_horizon_source(span, cluster_name),
     )
+
+
+def _horizon_source(span: LeasedSpan, cluster_name: str) -> int:
+    """Return a number for this cluster and epoch, or 0 unless the span has a skip horizon from this epoch.
+
+    A horizon that rises after a restore or a failover also spans the time whose messages were lost. It says nothing
+    about those, but the horizons of the former cluster do. So an inbox keeps the horizons of each source apart.
+    """
+    if not span.skip_horizon_ms or span.skip_horizon_ms < span.epoch_ms:
+        return 0
+    return zlib.crc32(f"{cluster_name} {span.epoch_ms}".encode()) % HORIZON_SOURCE_MAX + 1
 
 
 def check_of(shard: int, half: HalfInfo, body: bytes | None) -> Check:

@@ -94,7 +94,7 @@ class Buffer:
         self._tasks.append(asyncio.create_task(self._lost.watch_loop()))
         if self._claim is not None:
             self._claim.start(self._obey)
-        self.subscription.start(has_position=not self._spec.from_start)
+        self.subscription.start()
 
     def _obey(self, must_wait: bool) -> None:
         """Follow the claim: receive nothing and give back what has not begun, or go on."""

@@ -49,6 +49,7 @@ class Subscription:
 
     def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, prefetch: Prefetch, receiver: Receiver) -> None:
         self._cluster = cluster
+        self._spec = spec
         self._topic = spec.topic
         self._prefetch = prefetch
         self._receiver = receiver
@@ -58,7 +59,8 @@ class Subscription:
             topic=spec.topic,
             consumer=secrets.randbelow(2**64 - 1) + 1,
             lease_ms=spec.lease_ms,
-            start_at=messaging_pb2.START_AT_EARLIEST if spec.from_start else messaging_pb2.START_AT_LATEST,
+            # A group that starts elsewhere has got a position on every queue. A queue without one is newer.
+            start_at=messaging_pb2.START_AT_EARLIEST,
             delivery_records_max=min(max(prefetch.node_max, RUN_RECORDS_MAX), DELIVERY_RECORDS_MAX),
             key_records_max=KEY_RECORDS_MAX if spec.ordered == "key" else 0,
             refund_expired=True,
@@ -80,16 +82,12 @@ class Subscription:
         self.is_barred = False
         """Whether the streams stay closed, whatever `pause` and `resume` ask for."""
         self._topic_is_missing = False
+        self._joined_epoch = 0
         self._per_node = PerNode(cluster.leaders, self._serve, f"Subscription to {spec.topic}", self._drain)
 
-    def start(self, *, has_position: bool) -> None:
-        """Open the streams.
-
-        `has_position` says that the group has a position on every queue. A queue without a position must then be newer
-        than the consumer, and is read from its start.
-        """
-        if has_position:
-            self._start.start_at = messaging_pb2.START_AT_EARLIEST
+    def start(self) -> None:
+        """Open the streams. Call this after `join_group`."""
+        self._joined_epoch = self._cluster.routes.epoch
         self.resume()
         self._per_node.start()
 
@@ -169,13 +167,12 @@ class Subscription:
             while True:
                 await self._resumed.wait()
                 await self._wait_for_topic()
+                await self._follow_restore()
                 if not await self._stream(address, credit, opened):
                     return
         except UnknownTopic:
             self._receiver.topic_deleted(credit)
             self._cluster.routes.forget_topic(self._topic)
-            # Everything in a topic that is created from now on was published after the consumer started.
-            self._start.start_at = messaging_pb2.START_AT_EARLIEST
             raise
         except (TallyError, *BROKEN) as error:
             if isinstance(error, TallyError) and error.name == Error.NOT_LEADER and self._cluster.routes.is_forwarding:
@@ -203,11 +200,21 @@ class Subscription:
                 if not self._topic_is_missing:
                     log.warning("Topic %s was deleted; its consumer resumes when it is created again", self._topic)
                 self._topic_is_missing = True
-                self._start.start_at = messaging_pb2.START_AT_EARLIEST
                 await asyncio.sleep(jitter(TOPIC_POLL_S))
             else:
                 self._topic_is_missing = False
                 return
+
+    async def _follow_restore(self) -> None:
+        """Keep a group that a restore has lost from getting the messages from before its start."""
+        if self._spec.from_start:
+            return
+        routes = self._cluster.routes
+        # The stream may reach the restored cluster before the routes know of it.
+        await routes.refresh_by(self._cluster.loop.time() + self._cluster.settings.timeout_s)
+        if routes.epoch > self._joined_epoch:
+            self._start.start_at = messaging_pb2.START_AT_TIME
+            self._start.start_at_time_ms = self._spec.restored_start_ms(routes.epoch)
 
     async def _queue_shards(self) -> tuple[int, ...]:
         deadline = self._cluster.loop.time() + self._cluster.settings.timeout_s

@@ -34,7 +34,7 @@ from tallymq._inbox.late_use import HandlerGuard, Lockout
 from tallymq._inbox.read_only import ClosedConnections, is_on_replica
 from tallymq._inbox.rows import InboxRows
 from tallymq._inbox.session import Session
-from tallymq._inbox.skip_horizons import SkipHorizons
+from tallymq._inbox.skip_horizons import Horizons, SkipHorizons
 from tallymq._inbox.sql import pruning
 from tallymq._inbox.sql.probes import probes_of
 from tallymq._inbox.termination import Terminate, termination_of
@@ -252,14 +252,14 @@ class Inbox:
         return is_new
 
     def _exchange_skip_horizons(self, messages: Sequence[Message]) -> Flow[None]:
-        stored_ms: dict[int, int] = {}
+        stored: Horizons = {}
 
         def exchange(dialect: str) -> Plain:
-            nonlocal stored_ms
-            stored_ms = yield from self._bound.run(dialect, self._skip_horizons.exchange(dialect, messages))
+            nonlocal stored
+            stored = yield from self._bound.run(dialect, self._skip_horizons.exchange(dialect, messages))
 
         yield from self._run(exchange, commit=True)
-        self._skip_horizons.remember(stored_ms)
+        self._skip_horizons.remember(stored)
 
     def _apply(
         self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]

@@ -48,13 +48,15 @@ _FIRST_TOPICS = "SELECT topic FROM tallymq_inbox WHERE consumer_group = ? ORDER 
 
 
 class CheckPostponed(Unavailable):
-    """An outage hides whether a service was renamed, so its consumer must start later."""
+    """An outage hides whether a service was renamed, or has lost its group, so its consumer must start later."""
 
-    def __init__(self, spec: ConsumerSpec, absent: str) -> None:
+    def __init__(
+        self, spec: ConsumerSpec, absent: str, hint: str = "A consumer with its own group= needs no such check."
+    ) -> None:
         super().__init__(
             f"The consumer of {spec.topic!r} waits for the {absent}, to check that group {spec.group!r} would "
             "neither repeat nor skip messages.",
-            hint="A consumer with its own group= needs no such check.",
+            hint=hint,
         )
 
 

@@ -54,6 +54,7 @@ from tallymq._runtime.health import (
     watch_broker,
 )
 from tallymq._runtime.renaming import CheckPostponed, RenameCheck
+from tallymq._runtime.start_rows import StartRows
 from tallymq._runtime.topics import DeclaredTopics
 from tallymq._runtime.unshipped import UnshippedRows
 from tallymq._transactions.checks import CheckFunction, Checks
@@ -267,8 +268,10 @@ class Runtime:
             has_database = await self._probe_inbox(spec, probe_s())
             await probe(self._upkeep.probe(spec.source), "tallymq_pruned", probe_s())
             own = {spec.group, *self._registry._groups.get(spec.topic, ())}
+            starts = StartRows(spec, self._executor)
             try:
                 await renames.require_same_name(spec, own, probe_s(), has_database=has_database)
+                spec = await starts.start_of(self.cluster.routes, deadline, probe_s())
             except TallyError as error:
                 self._unstarted[number] = str(error)
                 if not isinstance(error, CheckPostponed):
@@ -277,6 +280,8 @@ class Runtime:
             else:
                 self._unstarted.pop(number, None)
                 await self._start_consumer(number, spec, deadline)
+                if has_database:
+                    await starts.record(probe_s())
         await self.group_claims.wait_for_first_tries(probe_s())
         if postponed is not None:
             raise postponed

@@ -144,6 +144,48 @@ def test_a_skip_after_the_restore_stops_no_lost_message(library, skips_a_new_one
     rig.expect_handled("lost")
 
 
+def skip_paid_and_lose_delivered(cluster, rig, shop):
+    shop.send({"label": "paid"}, key="order")
+    rig.broker.admin.reset_group(rig.broker.group, rig.broker.incoming, to="latest")
+    shop.send({"label": "shipped"}, key="order")
+    let_paid_die(cluster, rig)
+    shop.send({"label": "delivered"}, key="order")
+
+
+def raise_the_horizon_twice(cluster, rig):
+    broker = rig.broker
+    for label in ("first", "second"):
+        broker.send("unwanted", key="order")
+        broker.admin.reset_group(broker.group, broker.incoming, to="latest")
+        broker.send(label, key="order")
+        rig.start(node=cluster.addresses)
+        rig.drain()
+        rig.stop()
+
+
+@pytest.mark.parametrize("library", ["Python", *IN_THE_SOAK])
+@pytest.mark.parametrize("loss", ["restore", "failover"])
+def test_a_skip_after_a_loss_does_not_hide_one_from_before(library, loss, stack, database, tmp_path):
+    cluster, rig = site(stack, tmp_path, "paris", library, database)
+    rig.broker.admin.create_backup(tmp_path / "backups")
+    with shop_of(cluster.url, rig.broker.incoming, tmp_path / "shop.db") as shop:
+        skip_paid_and_lose_delivered(cluster, rig, shop)
+    if loss == "restore":
+        restore(cluster, tmp_path / "backups")
+    else:
+        cluster, rig = site(stack, tmp_path, "tokyo", library, database)
+    raise_the_horizon_twice(cluster, rig)
+
+    stack.enter_context(shop_of(cluster.url, rig.broker.incoming, tmp_path / "shop.db")).send(
+        {"label": "new"}, key="order"
+    )
+    rig.start(node=cluster.addresses)
+    rig.drain()
+
+    rig.expect_handled("shipped", "first", "second", "delivered", "new", dead=("paid",))
+    expect_refused_copy(rig, "paid", SKIPPED_BEFORE)
+
+
 def test_a_dead_letter_of_the_backup_may_have_been_overtaken_by_a_lost_message(stack, database, tmp_path):
     cluster, rig = site(stack, tmp_path, "paris", "Python", database)
     broker = rig.broker

@@ -52,13 +52,9 @@ def before_lease(draft: Draft, command: Lease, cursor_id: bytes, cursor: CursorS
 
 
 def mark(draft: Draft, spans: list[LeasedSpan], horizon_ms: int) -> list[LeasedSpan]:
-    """Return the spans with a horizon, and with whether that is from before the last restore or recovery.
-
-    A later horizon also spans the time whose messages the cluster has lost. So does one that a second site has raised.
-    Neither says anything about a message that is resent from that time.
-    """
-    is_restored = horizon_ms < epoch_ms(draft)
-    return [replace(span, skip_horizon_ms=horizon_ms, is_horizon_restored=is_restored) for span in spans]
+    """Return the spans with a horizon, and with the epoch, which tells whether the horizon is older than a restore."""
+    epoch = epoch_ms(draft)
+    return [replace(span, skip_horizon_ms=horizon_ms, epoch_ms=epoch) for span in spans]
 
 
 def _time_before(draft: Draft, cursor_id: bytes, cursor: CursorState, end_offset: int) -> int:

@@ -193,8 +193,8 @@ class LeasedSpan(Struct, frozen=True):
     inherited_ms: int = 0
     """See `failover.mark_inherited`."""
     skip_horizon_ms: int = 0
-    is_horizon_restored: bool = False
-    """See `skip_horizon.mark`."""
+    epoch_ms: int = 0
+    """The cluster's epoch, if there is a skip horizon."""
 
 
 class Leased(Struct, frozen=True):

@@ -1888,10 +1888,14 @@ type ReceivedMessage struct {
 	// On a key-ordered topic, the group has passed over messages of this queue up to this time. An inbox stores it.
 	SkipHorizonTimeMs int64 `protobuf:"varint,28,opt,name=skip_horizon_time_ms,json=skipHorizonTimeMs,proto3" json:"skip_horizon_time_ms,omitempty"`
 	// Not 0 if the message returns by itself: the time to compare with the stored skip horizon.
-	ReturningTimeMs int64  `protobuf:"varint,29,opt,name=returning_time_ms,json=returningTimeMs,proto3" json:"returning_time_ms,omitempty"`
-	Origin          string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"` // The cluster that a mirror copied it from; empty if it was published here.
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	ReturningTimeMs int64 `protobuf:"varint,29,opt,name=returning_time_ms,json=returningTimeMs,proto3" json:"returning_time_ms,omitempty"`
+	// Names the cluster and the epoch in which the skip horizon has risen. An inbox stores it with the horizon.
+	SkipHorizonSource uint32 `protobuf:"varint,30,opt,name=skip_horizon_source,json=skipHorizonSource,proto3" json:"skip_horizon_source,omitempty"`
+	// A shipper has sent it again, perhaps from a lost time. The horizons of `skip_horizon_source` do not apply to it.
+	MayBeLost     bool   `protobuf:"varint,31,opt,name=may_be_lost,json=mayBeLost,proto3" json:"may_be_lost,omitempty"`
+	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"` // The cluster that a mirror copied it from; empty if it was published here.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReceivedMessage) Reset() {
@@ -2125,6 +2129,20 @@ func (x *ReceivedMessage) GetReturningTimeMs() int64 {
 		return x.ReturningTimeMs
 	}
 	return 0
+}
+
+func (x *ReceivedMessage) GetSkipHorizonSource() uint32 {
+	if x != nil {
+		return x.SkipHorizonSource
+	}
+	return 0
+}
+
+func (x *ReceivedMessage) GetMayBeLost() bool {
+	if x != nil {
+		return x.MayBeLost
+	}
+	return false
 }
 
 func (x *ReceivedMessage) GetOrigin() string {
@@ -2725,7 +2743,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\x12\x1e\n" +
 	"\vmax_per_key\x18\x0e \x01(\rR\tmaxPerKeyJ\x04\b\f\x10\r\"G\n" +
 	"\fReceiveReply\x127\n" +
-	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\x97\b\n" +
+	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xe7\b\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -2756,7 +2774,9 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x11inherited_time_ms\x18\x1a \x01(\x03R\x0finheritedTimeMs\x12*\n" +
 	"\x11may_have_returned\x18\x1b \x01(\bR\x0fmayHaveReturned\x12/\n" +
 	"\x14skip_horizon_time_ms\x18\x1c \x01(\x03R\x11skipHorizonTimeMs\x12*\n" +
-	"\x11returning_time_ms\x18\x1d \x01(\x03R\x0freturningTimeMs\x12\x17\n" +
+	"\x11returning_time_ms\x18\x1d \x01(\x03R\x0freturningTimeMs\x12.\n" +
+	"\x13skip_horizon_source\x18\x1e \x01(\rR\x11skipHorizonSource\x12\x1e\n" +
+	"\vmay_be_lost\x18\x1f \x01(\bR\tmayBeLost\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

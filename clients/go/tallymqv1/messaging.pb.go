@@ -4139,9 +4139,10 @@ type Delivery struct {
 	// On a key-ordered topic, the group has passed over messages up to this time, as in a reset or a purge; 0 = none. An
 	// inbox stores it, and refuses such a message if it returns. [Unix ms, 0 to 2^63 - 1]
 	SkipHorizonTimeMs int64 `protobuf:"varint,24,opt,name=skip_horizon_time_ms,json=skipHorizonTimeMs,proto3" json:"skip_horizon_time_ms,omitempty"`
-	// Whether that horizon is from before the cluster's last restore or recovery. Otherwise it may span lost messages, and
-	// does not apply to what an outbox shipper sends again.
-	SkipHorizonRestored bool `protobuf:"varint,25,opt,name=skip_horizon_restored,json=skipHorizonRestored,proto3" json:"skip_horizon_restored,omitempty"`
+	// Names the cluster and the epoch in which that horizon has risen; 0 if it was before the last restore or recovery.
+	// This source's horizons may span lost messages, so they do not apply to what an outbox shipper sends again.
+	// [number, 0 to 9,999]
+	SkipHorizonSource uint32 `protobuf:"varint,25,opt,name=skip_horizon_source,json=skipHorizonSource,proto3" json:"skip_horizon_source,omitempty"`
 	// The cluster that a mirror copied these messages from, with their ids; empty if they were published here. No
 	// producer can set it. [name, 0 to 63 bytes]
 	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`
@@ -4347,11 +4348,11 @@ func (x *Delivery) GetSkipHorizonTimeMs() int64 {
 	return 0
 }
 
-func (x *Delivery) GetSkipHorizonRestored() bool {
+func (x *Delivery) GetSkipHorizonSource() uint32 {
 	if x != nil {
-		return x.SkipHorizonRestored
+		return x.SkipHorizonSource
 	}
-	return false
+	return 0
 }
 
 func (x *Delivery) GetOrigin() string {
@@ -6171,7 +6172,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"openLeases\x12\x1c\n" +
 	"\theartbeat\x18\b \x01(\bR\theartbeat\x12F\n" +
 	"\x10handler_conflict\x18\a \x01(\v2\x1b.tallymq.v1.HandlerConflictR\x0fhandlerConflictB\a\n" +
-	"\x05reply\"\xe4\x06\n" +
+	"\x05reply\"\xe0\x06\n" +
 	"\bDelivery\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12!\n" +
@@ -6199,8 +6200,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\tskip_held\x18\x15 \x01(\bR\bskipHeld\x12!\n" +
 	"\flast_attempt\x18\x16 \x01(\bR\vlastAttempt\x12*\n" +
 	"\x11inherited_time_ms\x18\x17 \x01(\x03R\x0finheritedTimeMs\x12/\n" +
-	"\x14skip_horizon_time_ms\x18\x18 \x01(\x03R\x11skipHorizonTimeMs\x122\n" +
-	"\x15skip_horizon_restored\x18\x19 \x01(\bR\x13skipHorizonRestored\x12\x17\n" +
+	"\x14skip_horizon_time_ms\x18\x18 \x01(\x03R\x11skipHorizonTimeMs\x12.\n" +
+	"\x13skip_horizon_source\x18\x19 \x01(\rR\x11skipHorizonSource\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\"\xb8\x03\n" +
 	"\fFetchRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +

@@ -283,7 +283,9 @@ class Dispatcher:
         if result.spans:
             self._pacing.leased(self._position, result.spans[-1])
         attempts_max = lookup.attempts_max(self.shard.view, self.group, self.topic) if result.spans else 0
-        deliveries = await deliveries_of(self.shard, result.spans, result.ordered_by_key, attempts_max)
+        deliveries = await deliveries_of(
+            self.shard, result.spans, result.ordered_by_key, attempts_max, self._cluster.name
+        )
         if not deliveries and result.spans and result.spans[0].suspect:
             await self._count_attempt(result.spans[0], member.options.lease_ms)
         self._is_notified = self._is_notified or len(deliveries) < len(result.spans)
@@ -448,7 +450,11 @@ class Delivery:
 
 
 async def deliveries_of(
-    shard: Shard, spans: Sequence[LeasedSpan], ordered_by_key: bool = False, attempts_max: int = 0
+    shard: Shard,
+    spans: Sequence[LeasedSpan],
+    ordered_by_key: bool = False,
+    attempts_max: int = 0,
+    cluster_name: str = "",
 ) -> list[Delivered]:
     """Read the records of leased ranges. A range with damaged bytes is logged and omitted.
 
@@ -469,7 +475,7 @@ async def deliveries_of(
                 # Individually decided messages come as many ranges of one batch, which may have megabytes.
                 batch = Sliced(shard.read(span.reference))
                 reference = span.reference
-            deliveries.append(delivery_of(span, batch, ordered_by_key, attempts_max))
+            deliveries.append(delivery_of(span, batch, ordered_by_key, attempts_max, cluster_name))
         except Exception as error:  # One unreadable batch must not hold up the others
             log.error("stored batch cannot be served", shard=shard.number, index=span.reference.index, exc_info=error)
             if ordered_by_key:

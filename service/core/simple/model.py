@@ -124,6 +124,8 @@ class Received(StoredMessage, frozen=True):
     may_have_returned: bool = False
     skip_horizon_time_ms: int = 0
     returning_time_ms: int = 0
+    skip_horizon_source: int = 0
+    may_be_lost: bool = False
 
 
 class Read(Struct, frozen=True):

@@ -20,6 +20,7 @@ from tallymq.proto.headers import (
     first_copy_time_ms,
     inbox_id,
     is_reapplied,
+    may_be_lost,
     outbox_id,
     repair_time_ms,
     returning_time_ms,
@@ -216,6 +217,8 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             may_have_returned=may_return and bool(sent_id or delivered.inherited_time_ms),
             skip_horizon_time_ms=delivered.skip_horizon_time_ms,
             returning_time_ms=returning_time_ms(delivered, record, first_copy_ms) if may_return else 0,
+            skip_horizon_source=delivered.skip_horizon_source,
+            may_be_lost=may_be_lost(delivered, record),
             cause=cause_text(group, sent_id or identifier, repair_ms) if group else "",
             derived_hash=_derived_hash(topic, record) if second_id else "",
         )

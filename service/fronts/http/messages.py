@@ -130,6 +130,8 @@ class ReceivedMessage(CheckedMessage):
     may_have_returned: bool
     skip_horizon_time_ms: int
     returning_time_ms: int
+    skip_horizon_source: int
+    may_be_lost: bool
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:

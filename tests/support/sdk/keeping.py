@@ -89,9 +89,9 @@ class Shop:
 
 
 @contextlib.contextmanager
-def shop_of(url: str, topic: str, **options) -> Iterator[Shop]:
+def shop_of(url: str, topic: str, path: Path | None = None, **options) -> Iterator[Shop]:
     with tempfile.TemporaryDirectory(prefix="tallymq-shop-") as folder:
-        path = Path(folder, "shop.db")
+        path = path or Path(folder, "shop.db")
         with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as db:
             db.executescript(";".join(schema.statements("sqlite")))
             with Tally(

@@ -4,7 +4,7 @@
 import type { Received } from "../broker/protocol.js";
 import { now } from "../common/time.js";
 import type { Transactions } from "../tables/database.js";
-import type { Horizons, InboxTables } from "../tables/inbox.js";
+import type { InboxTables, SkipHorizon } from "../tables/inbox.js";
 
 /** The broker recognizes the first two words. */
 export const SKIPPED_BEFORE =
@@ -14,7 +14,7 @@ const CACHED_MS = 2_000;
 
 /** One handler's view of the skip horizons of its group and topic. */
 export class SkipHorizons {
-  #byQueue: Horizons = new Map();
+  #byQueue = new Map<number, SkipHorizon[]>();
   #expiresAt = 0;
 
   constructor(
@@ -28,12 +28,16 @@ export class SkipHorizons {
    */
   async isSkipped(message: Received): Promise<boolean> {
     const returningMs = Number(message.returningTimeMs);
-    const isNews = Number(message.skipHorizonTimeMs) > (this.#byQueue.get(message.queue) ?? 0);
+    const isOwn = (horizon: SkipHorizon) => horizon.source === message.skipHorizonSource;
+    const isNews = Number(message.skipHorizonTimeMs) > (this.#byQueue.get(message.queue)?.find(isOwn)?.timeMs ?? 0);
     if (isNews) await this.database.write((db) => this.tables.storeSkipHorizon(db, message));
     if (isNews || (returningMs && this.#expiresAt <= now())) {
-      this.#byQueue = await this.database.transaction((db) => this.tables.skipHorizons(db));
+      const stored = await this.database.transaction((db) => this.tables.skipHorizons(db));
+      this.#byQueue = Map.groupBy(stored, (horizon) => horizon.queue);
       this.#expiresAt = now() + CACHED_MS;
     }
-    return returningMs > 0 && returningMs <= (this.#byQueue.get(message.queue) ?? 0);
+    // This cluster's own horizons span the time that it has lost, so they do not stop what a shipper sends again.
+    const stops = (horizon: SkipHorizon) => returningMs <= horizon.timeMs && !(message.mayBeLost && isOwn(horizon));
+    return returningMs > 0 && (this.#byQueue.get(message.queue) ?? []).some(stops);
   }
 }

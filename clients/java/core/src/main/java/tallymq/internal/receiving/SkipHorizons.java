@@ -24,7 +24,11 @@ final class SkipHorizons {
 
     private volatile Reading last = new Reading(Map.of(), Deadline.after(Duration.ZERO));
 
-    private record Reading(Map<Long, Long> byQueue, Deadline expiry) {}
+    private record Reading(Map<Long, Map<Long, Long>> byQueue, Deadline expiry) {
+        Map<Long, Long> bySource(long queue) {
+            return byQueue.getOrDefault(queue, Map.of());
+        }
+    }
 
     SkipHorizons(Database database, String group, String topic) {
         this.database = database;
@@ -39,18 +43,24 @@ final class SkipHorizons {
      */
     boolean isSkipped(Received message) {
         long queue = message.raw().getQueue();
+        long source = message.raw().getSkipHorizonSource();
         long horizonMs = message.raw().getSkipHorizonTimeMs();
         long returningMs = message.raw().getReturningTimeMs();
         Reading reading = last;
-        boolean isNews = horizonMs > reading.byQueue().getOrDefault(queue, 0L);
+        boolean isNews = horizonMs > reading.bySource(queue).getOrDefault(source, 0L);
         if (isNews) {
-            database.update(sql -> new SkipHorizonRows(sql, group, topic).store(queue, horizonMs));
+            database.update(sql -> new SkipHorizonRows(sql, group, topic).store(queue, source, horizonMs));
         }
         if (isNews || (returningMs != 0 && reading.expiry().hasPassed())) {
-            Map<Long, Long> byQueue = database.read(sql -> new SkipHorizonRows(sql, group, topic).read());
+            var byQueue = database.read(sql -> new SkipHorizonRows(sql, group, topic).read());
             reading = new Reading(byQueue, Deadline.after(CACHED));
             last = reading;
         }
-        return returningMs != 0 && returningMs <= reading.byQueue().getOrDefault(queue, 0L);
+        // This cluster's own horizons span the time that it has lost, so they do not stop what a shipper sends again.
+        boolean mayBeLost = message.raw().getMayBeLost();
+        return returningMs != 0
+                && reading.bySource(queue).entrySet().stream()
+                        .filter(horizon -> !mayBeLost || horizon.getKey() != source)
+                        .anyMatch(horizon -> returningMs <= horizon.getValue());
     }
 }
