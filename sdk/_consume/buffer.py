@@ -89,7 +89,7 @@ class Buffer:
 
     async def start(self, shards: Sequence[int], deadline: float) -> None:
         """Join the group and begin to receive, by `deadline` (loop time). Raises TallyError."""
-        await join_group(self._cluster, self._spec, self._calls, shards, deadline)
+        await join_group(self._cluster, self._spec, shards, deadline)
         self._watcher = asyncio.create_task(self._watch_buffer())
         self._tasks.append(asyncio.create_task(self._lost.watch_loop()))
         if self._claim is not None:

@@ -4,9 +4,8 @@ import asyncio
 import logging
 from collections.abc import Sequence
 
-from tallymq._consume.leases import LeaseCalls
 from tallymq._consume.spec import ConsumerSpec
-from tallymq._transport.access import ClusterAccess
+from tallymq._transport.access import ClusterAccess, LeaderOf
 from tallymq._transport.channel import ADMIN, MESSAGING
 from tallymq._transport.errors import PERMISSION_DENIED
 from tallymq.exceptions import ConfigurationError, TallyError, refusal_error
@@ -29,9 +28,7 @@ _CREATE_ORDERED_TOPIC = (
 )
 
 
-async def join_group(
-    cluster: ClusterAccess, spec: ConsumerSpec, calls: LeaseCalls, shards: Sequence[int], deadline: float
-) -> None:
+async def join_group(cluster: ClusterAccess, spec: ConsumerSpec, shards: Sequence[int], deadline: float) -> None:
     """Store what the consumer asks of its group, by `deadline` (loop time). Raises TallyError.
 
     Unless the consumer starts at the earliest message, this fixes a new group's position on every shard.
@@ -57,7 +54,7 @@ async def join_group(
         return
     # A position that is fixed later would skip what is published meanwhile.
     timeout_s = min(JOIN_S_MAX, (deadline - cluster.loop.time()) / 2)
-    await asyncio.gather(*(_fix_position(spec, calls, shard, timeout_s) for shard in set(shards)))
+    await fix_positions(cluster, spec, shards, timeout_s)
 
 
 async def _require_grants(cluster: ClusterAccess, spec: ConsumerSpec, deadline: float) -> None:
@@ -103,12 +100,18 @@ def _policy(settings: admin_pb2.GroupSettings) -> str:
     return f'Retry({settings.attempts_max}, "{settings.backoff_ms_min}ms..{settings.backoff_ms_max}ms")'
 
 
-async def _fix_position(spec: ConsumerSpec, calls: LeaseCalls, shard: int, timeout_s: float) -> None:
-    request = messaging_pb2.JoinGroupRequest(
-        consumer_group=spec.group,
-        topic=spec.topic,
-        shard=shard,
-        start_at=messaging_pb2.START_AT_TIME if spec.start_at_ms else messaging_pb2.START_AT_LATEST,
-        start_at_time_ms=spec.start_at_ms,
-    )
-    await calls.call(shard, "JoinGroup", request, messaging_pb2.JoinGroupReply, timeout_s)
+async def fix_positions(cluster: ClusterAccess, spec: ConsumerSpec, shards: Sequence[int], timeout_s: float) -> None:
+    """Give the group a position on each queue where it has none: at its start time, or else at the end."""
+
+    async def join(shard: int) -> None:
+        request = messaging_pb2.JoinGroupRequest(
+            consumer_group=spec.group,
+            topic=spec.topic,
+            shard=shard,
+            start_at=messaging_pb2.START_AT_TIME if spec.start_at_ms else messaging_pb2.START_AT_LATEST,
+            start_at_time_ms=spec.start_at_ms,
+        )
+        leader = LeaderOf(shard, spec.topic, lambda _took_s: None)
+        await cluster.call(MESSAGING + "JoinGroup", request, messaging_pb2.JoinGroupReply, timeout_s, at=leader)
+
+    await asyncio.gather(*map(join, set(shards)))

@@ -81,10 +81,6 @@ class ConsumerSpec:
     on_outcome: Callable[[Outcome, int], None] | None = None
     """Called on the loop with an outcome and a number of messages, once their transaction has ended."""
 
-    def restored_start_ms(self, epoch: int) -> int:
-        """Return where the group starts in a restored cluster that has lost it: it gets all that has come since."""
-        return min(self.start_at_ms or epoch, epoch)
-
     @property
     def takes_lists(self) -> bool:
         """Whether the handler gets a list of messages."""

@@ -59,7 +59,6 @@ class Subscription:
             topic=spec.topic,
             consumer=secrets.randbelow(2**64 - 1) + 1,
             lease_ms=spec.lease_ms,
-            # A group that starts elsewhere has got a position on every queue. A queue without one is newer.
             start_at=messaging_pb2.START_AT_EARLIEST,
             delivery_records_max=min(max(prefetch.node_max, RUN_RECORDS_MAX), DELIVERY_RECORDS_MAX),
             key_records_max=KEY_RECORDS_MAX if spec.ordered == "key" else 0,
@@ -82,12 +81,16 @@ class Subscription:
         self.is_barred = False
         """Whether the streams stay closed, whatever `pause` and `resume` ask for."""
         self._topic_is_missing = False
-        self._joined_epoch = 0
         self._per_node = PerNode(cluster.leaders, self._serve, f"Subscription to {spec.topic}", self._drain)
 
     def start(self) -> None:
         """Open the streams. Call this after `join_group`."""
-        self._joined_epoch = self._cluster.routes.epoch
+        if not self._spec.from_start:
+            # The group has a position on every queue. A queue without one is newer than the consumer, or a restore
+            # has lost the group. In both cases the group wants what follows this time, and nothing older.
+            now_ms = self._cluster.routes.clock.deadline_ms(0)
+            self._start.start_at = messaging_pb2.START_AT_TIME
+            self._start.start_at_time_ms = min(self._spec.start_at_ms or now_ms, now_ms)
         self.resume()
         self._per_node.start()
 
@@ -167,12 +170,12 @@ class Subscription:
             while True:
                 await self._resumed.wait()
                 await self._wait_for_topic()
-                await self._follow_restore()
                 if not await self._stream(address, credit, opened):
                     return
         except UnknownTopic:
             self._receiver.topic_deleted(credit)
             self._cluster.routes.forget_topic(self._topic)
+            self._expect_new_topic()
             raise
         except (TallyError, *BROKEN) as error:
             if isinstance(error, TallyError) and error.name == Error.NOT_LEADER and self._cluster.routes.is_forwarding:
@@ -183,6 +186,11 @@ class Subscription:
                 # The topic may be replaced while no node can report that.
                 self._cluster.routes.refresh_soon([self._topic])
             raise
+
+    def _expect_new_topic(self) -> None:
+        """Everything in a topic that is created from now on was published after the consumer started."""
+        self._start.start_at = messaging_pb2.START_AT_EARLIEST
+        self._start.start_at_time_ms = 0
 
     def _note_missed_leader(self, address: str, error: TallyError) -> None:
         """Report that the forwarder cannot reach a leader of the topic. It says so every few seconds."""
@@ -200,21 +208,11 @@ class Subscription:
                 if not self._topic_is_missing:
                     log.warning("Topic %s was deleted; its consumer resumes when it is created again", self._topic)
                 self._topic_is_missing = True
+                self._expect_new_topic()
                 await asyncio.sleep(jitter(TOPIC_POLL_S))
             else:
                 self._topic_is_missing = False
                 return
-
-    async def _follow_restore(self) -> None:
-        """Keep a group that a restore has lost from getting the messages from before its start."""
-        if self._spec.from_start:
-            return
-        routes = self._cluster.routes
-        # The stream may reach the restored cluster before the routes know of it.
-        await routes.refresh_by(self._cluster.loop.time() + self._cluster.settings.timeout_s)
-        if routes.epoch > self._joined_epoch:
-            self._start.start_at = messaging_pb2.START_AT_TIME
-            self._start.start_at_time_ms = self._spec.restored_start_ms(routes.epoch)
 
     async def _queue_shards(self) -> tuple[int, ...]:
         deadline = self._cluster.loop.time() + self._cluster.settings.timeout_s

@@ -29,6 +29,7 @@ from tallymq._db.sources import Source, without_sessions
 from tallymq._db.steps import Rows, Statement, text
 from tallymq._db.tables import misconfiguration
 from tallymq._db.visibility import Unreadable
+from tallymq._inbox import start_rows
 from tallymq._inbox.sql.pruning import horizons_for_consumer
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN
@@ -44,7 +45,7 @@ ROWS_MAX = 1_000
 """The most inbox rows that are read of one group."""
 
 _NEXT_GROUP = "SELECT consumer_group FROM tallymq_inbox WHERE consumer_group > ? ORDER BY consumer_group LIMIT 1"
-_FIRST_TOPICS = "SELECT topic FROM tallymq_inbox WHERE consumer_group = ? ORDER BY message_id LIMIT ?"
+_FIRST_TOPICS = "SELECT topic, message_id FROM tallymq_inbox WHERE consumer_group = ? ORDER BY message_id LIMIT ?"
 
 
 class CheckPostponed(Unavailable):
@@ -197,7 +198,8 @@ def _read_first_rows(spec: ConsumerSpec, own: Collection[str]) -> Generator[Stat
 
 def _has_topic(group: str, topic: str) -> Generator[Statement, Rows, bool | None]:
     rows = (yield Statement(_FIRST_TOPICS, [group, ROWS_MAX])).rows
-    if any(text(name) == topic for (name,) in rows):
+    not_a_message = start_rows.prefix(topic)
+    if any(text(name) == topic and not text(row_id).startswith(not_a_message) for name, row_id in rows):
         return True
     return False if len(rows) < ROWS_MAX else None
 

@@ -53,8 +53,8 @@ from tallymq._runtime.health import (
     rejected,
     watch_broker,
 )
+from tallymq._runtime.lost_groups import GroupStart
 from tallymq._runtime.renaming import CheckPostponed, RenameCheck
-from tallymq._runtime.start_rows import StartRows
 from tallymq._runtime.topics import DeclaredTopics
 from tallymq._runtime.unshipped import UnshippedRows
 from tallymq._transactions.checks import CheckFunction, Checks
@@ -174,6 +174,8 @@ class Runtime:
         self._has_ownerships = False
         self._has_started = False
         self._background_start = BackgroundStart()
+        self._group_starts: dict[int, GroupStart] = {}
+        self._recorders: list[asyncio.Task[None]] = []
         self._broker_watch: asyncio.Task[None] | None = None
         self._pool_queues: dict[object, PoolQueue] = {}
         self._peers: defaultdict[object, WeakSet[Peer]] = defaultdict(WeakSet)
@@ -268,10 +270,10 @@ class Runtime:
             has_database = await self._probe_inbox(spec, probe_s())
             await probe(self._upkeep.probe(spec.source), "tallymq_pruned", probe_s())
             own = {spec.group, *self._registry._groups.get(spec.topic, ())}
-            starts = StartRows(spec, self._executor)
+            start = self._group_starts.setdefault(number, GroupStart(self.cluster, spec, self._executor))
             try:
                 await renames.require_same_name(spec, own, probe_s(), has_database=has_database)
-                spec = await starts.start_of(self.cluster.routes, deadline, probe_s())
+                spec = await start.decide(spec, deadline, probe_s())
             except TallyError as error:
                 self._unstarted[number] = str(error)
                 if not isinstance(error, CheckPostponed):
@@ -281,7 +283,9 @@ class Runtime:
                 self._unstarted.pop(number, None)
                 await self._start_consumer(number, spec, deadline)
                 if has_database:
-                    await starts.record(probe_s())
+                    await finish_within(probe_s(), [start.record()])
+                if self._closing is None:
+                    self._recorders.append(asyncio.create_task(start.keep_recording()))
         await self.group_claims.wait_for_first_tries(probe_s())
         if postponed is not None:
             raise postponed
@@ -561,6 +565,7 @@ class Runtime:
             return max(deadline, self.engine.loop.time() + settle_s())
 
         await self._background_start.close()
+        await stop_tasks(self._recorders)
         if self._broker_watch is not None:
             await stop_tasks([self._broker_watch])
         for puller in self._pullers:

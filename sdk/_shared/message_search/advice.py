@@ -108,7 +108,8 @@ def _for_dead_letter(message: pb.TracedMessage, delivery: pb.TracedDelivery, ove
         verb = "has overtaken" if overtaken == "yes" else "may have overtaken"
         reason = (
             f"A later message of its key {verb} it in {group}, so a redrive could overwrite newer data. "
-            "Redrive it with --include-overtaken only if the order does not matter, and delete it if it is obsolete."
+            "Redrive it with --include-overtaken if the handler adds something, or if it still has its key's latest "
+            "state. Otherwise delete it."
         )
     return step(reason, "dead-letter show", group, topic, identity)
 

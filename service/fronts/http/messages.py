@@ -188,16 +188,10 @@ def to_json[Form: "Content"](message: StoredMessage, form: type[Form]) -> Form:
 def delivery_headers(message: Received) -> dict[str, str]:
     """Return the response headers that carry a message's fields and headers, percent-encoded."""
     headers = {
-        "Tallymq-" + name.replace("_", "-").title(): _escaped(str(value))
+        "Tallymq-" + name.replace("_", "-").title(): "true" if value is True else _escaped(str(value))
         for name, value in fields_of(message).items()
-        if name not in ("body", "headers", "suspect", "last_attempt", "may_have_returned") and value != ""
+        if name not in ("body", "headers") and value != "" and value is not False
     }
-    if message.suspect:
-        headers["Tallymq-Suspect"] = "true"
-    if message.last_attempt:
-        headers["Tallymq-Last-Attempt"] = "true"
-    if message.may_have_returned:
-        headers["Tallymq-May-Have-Returned"] = "true"
     attributes = cloud_events.attributes_of(message)
     for name, value in message.headers.items():
         is_attribute = name.startswith(cloud_events.PREFIX) and attributes.get(name[3:]) == value

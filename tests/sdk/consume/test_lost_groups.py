@@ -1,6 +1,8 @@
 """A group that starts at the latest message, and is newer than the backup, goes on from the restore."""
 
 import contextlib
+import sqlite3
+import threading
 
 import pytest
 
@@ -74,3 +76,52 @@ def test_a_group_that_is_new_after_the_restore_or_deleted_starts_at_the_end(clus
             assert handled() == ["last"]
         with Tally(cluster.url) as tally:
             tally.admin.delete_group("mailer")
+
+
+def start_row_count(path):
+    with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as db:
+        return db.execute("SELECT COUNT(*) FROM tallymq_inbox WHERE queue_offset < 0").fetchone()[0]
+
+
+def test_a_group_that_has_outlasted_a_restore_starts_at_the_end_once_it_is_deleted(cluster, path, tmp_path):
+    with mailer(cluster, inbox=f"sqlite:///{path}"):
+        restore(cluster, tmp_path / "backups")
+        wait_for("the row of the new epoch", lambda: start_row_count(path) == 2, WAIT_S)
+    publish(cluster, "unwanted")
+    with Tally(cluster.url) as tally:
+        tally.admin.delete_group("mailer")
+
+    with mailer(cluster, inbox=f"sqlite:///{path}") as handled:
+        assert handled() == ["last"]
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_start_during_an_outage_of_the_database_misses_nothing_and_is_recorded(cluster, path, is_restored, tmp_path):
+    is_up = threading.Event()
+
+    def connect():
+        if not is_up.is_set():
+            raise sqlite3.OperationalError("disk I/O error")
+        return sqlite3.connect(path, timeout=WAIT_S, check_same_thread=False)
+
+    if is_restored:
+        restore(cluster, tmp_path / "backups")
+    with mailer(cluster, inbox=connect) as handled:
+        publish(cluster, "first")
+        is_up.set()
+
+        assert handled() == ["first", "last"]
+        wait_for("the row", lambda: start_row_count(path), WAIT_S)
+
+
+def test_the_row_does_not_make_another_service_look_renamed(cluster, path):
+    url = f"sqlite:///{path}"
+    with mailer(cluster, inbox=url):
+        pass
+    billed = []
+
+    with Tally(cluster.url, service="billing", database=url) as tally:
+        tally.consumer("orders")(lambda message, db: billed.append(message.text()))
+        tally.start()
+
+        assert wait_for("the message", lambda: billed, WAIT_S) == ["old"]

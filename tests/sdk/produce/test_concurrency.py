@@ -96,14 +96,14 @@ def test_after_a_fork_a_tally_reconnects_by_itself_in_both_processes(cluster: Cl
         children = []
         for _ in range(4):
             answers = context.SimpleQueue()
-            child = context.Process(target=publish_in_child, args=(tally, topic, answers))
+            child = context.Process(target=publish_in_child, args=(tally, topic, answers), daemon=True)
             child.start()
             children.append((child, answers))
-        from_children = [answers.get() for _child, answers in children]
         for child, _answers in children:
             child.join(60)
-            assert child.exitcode == 0
         stop.set()
+        assert [child.exitcode for child, _answers in children] == [0] * 4
+        from_children = [answers.get() for _child, answers in children]
         for thread in busy:
             thread.join()
         ids.append(tally.publish(topic, "parent, after").id)

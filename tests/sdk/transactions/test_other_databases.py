@@ -329,7 +329,7 @@ def test_markers_alone_are_enough_while_the_server_stays(cluster, topic, books):
 @pytest.mark.needs_pgbouncer
 def test_twelve_fresh_workers_share_one_pooled_connection(cluster, topic, books, postgres, monkeypatch):
     monkeypatch.setattr(home, "WAIT_S_MAX", 0.2)
-    together = threading.Barrier(12)
+    together = threading.Barrier(12, timeout=60)
 
     def serve(number):
         mode, sessions = ("half", "outbox")[number % 2], sqlalchemy.orm.sessionmaker(engine)

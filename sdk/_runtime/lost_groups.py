@@ -1,0 +1,104 @@
+"""Keeps a group that starts at the latest message from starting there again after a restore has lost it.
+
+A group that is newer than the backup looks new to the restored cluster. It would pass the messages that have been
+resent or published since the restore. So its consumers record each epoch in the inbox. A group that has only earlier
+epochs there starts where the present one begins.
+"""
+
+import asyncio
+import logging
+from concurrent.futures import Executor
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+
+from tallymq._consume.groups import JOIN_S_MAX, fix_positions
+from tallymq._consume.spec import ConsumerSpec
+from tallymq._db.background_sql import BackgroundSql
+from tallymq._db.sources import without_sessions
+from tallymq._db.tables import misconfiguration
+from tallymq._inbox import start_rows
+from tallymq._runtime.renaming import CheckPostponed
+from tallymq._transport.access import ClusterAccess
+from tallymq.exceptions import ConfigurationError
+from tallymq.types import jitter
+
+log = logging.getLogger("tallymq")
+
+POLL_S = 1.0
+RETRY_S_MAX = 30.0
+
+
+class GroupStart:
+    """Where one consumer's group starts. Only a consumer with an inbox and a `start_at` needs this."""
+
+    def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, executor: Executor) -> None:
+        self._cluster = cluster
+        self._spec = spec
+        self._sql: BackgroundSql | None = None
+        if spec.source is not None and not spec.from_start and cluster.settings.transport.has_nodes:
+            # Sessions that span several databases have no single engine to query.
+            with suppress(ConfigurationError):
+                self._sql = BackgroundSql(without_sessions(spec.source), executor)
+        self._postponed_ms = 0
+        """The broker's time at the first start that an outage of the database has postponed."""
+        self._joined_epoch = 0
+        self._recorded_epoch: int | None = None
+
+    async def decide(self, spec: ConsumerSpec, deadline: float, timeout_s: float) -> ConsumerSpec:
+        """Return `spec` with the group's start. Raises TallyError, such as CheckPostponed."""
+        if self._sql is None:
+            return spec
+        routes = self._cluster.routes
+        await routes.refresh_by(deadline)
+        self._joined_epoch = routes.epoch
+        if not self._joined_epoch:
+            return spec
+        began_ms = routes.clock.deadline_ms(0)
+        try:
+            async with asyncio.timeout(timeout_s):
+                self._recorded_epoch = await self._sql.run(partial(start_rows.last_epoch, spec.group, spec.topic))
+        except Exception as error:
+            if not _is_refused(error):
+                self._postponed_ms = self._postponed_ms or began_ms
+                raise CheckPostponed(spec, "database", "The cluster's restore may have lost the group.") from error
+        if self._recorded_epoch is not None and self._recorded_epoch < self._joined_epoch:
+            return _from_epoch(spec, self._joined_epoch)
+        # A new group gets all that is published after start() has returned.
+        return replace(spec, start_at_ms=spec.start_at_ms or self._postponed_ms)
+
+    async def record(self) -> bool:
+        """Store the present epoch, unless that has happened. Return False after a failure."""
+        epoch = self._cluster.routes.epoch
+        if self._sql is None or epoch == self._recorded_epoch:
+            return True
+        spec = self._spec
+        try:
+            if epoch > self._joined_epoch:
+                # Once the row is there, the next process would start at the end.
+                shards = await self._cluster.routes.queue_shards(spec.topic, self._cluster.loop.time() + JOIN_S_MAX)
+                await fix_positions(self._cluster, _from_epoch(spec, epoch), shards, JOIN_S_MAX)
+                self._joined_epoch = epoch
+            await self._sql.run_in_time(partial(start_rows.insert, spec.group, spec.topic, epoch))
+        except Exception as error:  # noqa: BLE001 - any driver error
+            log.info("The start of group %s is not recorded in the inbox: %s", spec.group, type(error).__name__)
+            if not _is_refused(error):
+                return False
+        self._recorded_epoch = epoch
+        return True
+
+    async def keep_recording(self) -> None:
+        """Call `record` until cancelled: a running consumer can outlast a restore."""
+        pause_s = POLL_S
+        while self._sql is not None:
+            await asyncio.sleep(jitter(pause_s))
+            pause_s = POLL_S if await self.record() else min(2 * pause_s, RETRY_S_MAX)
+
+
+def _from_epoch(spec: ConsumerSpec, epoch: int) -> ConsumerSpec:
+    return replace(spec, start_at_ms=min(spec.start_at_ms or epoch, epoch))
+
+
+def _is_refused(error: Exception) -> bool:
+    """The inbox may be open only to a handler's own connection, as with row-level security by tenant."""
+    return isinstance(error, ConfigurationError) or misconfiguration(error, "tallymq_inbox") is not None
