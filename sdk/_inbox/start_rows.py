@@ -1,6 +1,6 @@
-"""The inbox rows which record that a group has had a position on a topic, one for each epoch of the cluster.
+"""The inbox rows which record since when a group has had a position on a topic, one for each epoch of the cluster.
 
-A row's id has a hash of the topic, and then the epoch in 13 digits.
+A row's id has a hash of the topic, and then the broker's time in 13 digits.
 """
 
 import hashlib
@@ -19,15 +19,15 @@ def prefix(topic: str) -> str:
     return hashlib.sha256(f"{topic}:started".encode()).hexdigest()[:_HASH_DIGITS]
 
 
-def last_epoch(group: str, topic: str, _dialect: str) -> Generator[Statement, Rows, int | None]:
-    """Return the latest epoch in which the group has started, or None."""
+def last_time_ms(group: str, topic: str, _dialect: str) -> Generator[Statement, Rows, int | None]:
+    """Return the time of the group's latest row, or None."""
     found = yield Statement(_SELECT, [group, prefix(topic).ljust(32, "0"), prefix(topic).ljust(32, "9")])
     ((name,),) = found.rows
     return None if name is None else int(text(name)[_HASH_DIGITS:])
 
 
-def insert(group: str, topic: str, epoch: int, dialect: str) -> Plain:
-    """Commit the row of an epoch, unless it exists."""
+def insert(group: str, topic: str, time_ms: int, dialect: str) -> Plain:
+    """Commit a row."""
     yield from begin(dialect)
-    yield from InboxRows(group).insert(dialect, [(f"{prefix(topic)}{epoch:013}", Place(topic, 0))])
+    yield from InboxRows(group).insert(dialect, [(f"{prefix(topic)}{time_ms:013}", Place(topic, 0))])
     yield Statement("COMMIT")

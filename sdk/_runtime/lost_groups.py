@@ -1,8 +1,8 @@
 """Keeps a group that starts at the latest message from starting there again after a restore has lost it.
 
 A group that is newer than the backup looks new to the restored cluster. It would pass the messages that have been
-resent or published since the restore. So its consumers record each epoch in the inbox. A group that has only earlier
-epochs there starts where the present one begins.
+resent or published since the restore. So its consumers record its start in the inbox, and it starts at that time again
+if the cluster has lost that time. Otherwise the backup had the group, and only an operator can have deleted it.
 """
 
 import asyncio
@@ -20,7 +20,9 @@ from tallymq._db.tables import misconfiguration
 from tallymq._inbox import start_rows
 from tallymq._runtime.renaming import CheckPostponed
 from tallymq._transport.access import ClusterAccess
+from tallymq._transport.channel import MESSAGING
 from tallymq.exceptions import ConfigurationError
+from tallymq.proto.messaging_pb2 import FindDataEndReply, FindDataEndRequest
 from tallymq.types import jitter
 
 log = logging.getLogger("tallymq")
@@ -42,8 +44,9 @@ class GroupStart:
                 self._sql = BackgroundSql(without_sessions(spec.source), executor)
         self._postponed_ms = 0
         """The broker's time at the first start that an outage of the database has postponed."""
-        self._joined_epoch = 0
-        self._recorded_epoch: int | None = None
+        self._joined_ms = 0
+        """The broker's time just before the group was last given its position."""
+        self._recorded_ms: int | None = None
 
     async def decide(self, spec: ConsumerSpec, deadline: float, timeout_s: float) -> ConsumerSpec:
         """Return `spec` with the group's start. Raises TallyError, such as CheckPostponed."""
@@ -51,41 +54,52 @@ class GroupStart:
             return spec
         routes = self._cluster.routes
         await routes.refresh_by(deadline)
-        self._joined_epoch = routes.epoch
-        if not self._joined_epoch:
-            return spec
-        began_ms = routes.clock.deadline_ms(0)
+        self._joined_ms = self._now_ms()
         try:
             async with asyncio.timeout(timeout_s):
-                self._recorded_epoch = await self._sql.run(partial(start_rows.last_epoch, spec.group, spec.topic))
+                self._recorded_ms = await self._sql.run(partial(start_rows.last_time_ms, spec.group, spec.topic))
         except Exception as error:
-            if not _is_refused(error):
-                self._postponed_ms = self._postponed_ms or began_ms
+            if routes.epoch and not _is_refused(error):
+                self._postponed_ms = self._postponed_ms or self._joined_ms
                 raise CheckPostponed(spec, "database", "The cluster's restore may have lost the group.") from error
-        if self._recorded_epoch is not None and self._recorded_epoch < self._joined_epoch:
-            return _from_epoch(spec, self._joined_epoch)
+        if self._recorded_ms is not None and await self._is_lost(self._recorded_ms, timeout_s):
+            return _not_after(spec, self._recorded_ms)
         # A new group gets all that is published after start() has returned.
         return replace(spec, start_at_ms=spec.start_at_ms or self._postponed_ms)
 
+    async def _is_lost(self, time_ms: int, timeout_s: float) -> bool:
+        """Return whether a restore or a recovery has lost what the cluster stored at this time."""
+        if time_ms >= self._cluster.routes.epoch:
+            return False
+        ask = partial(self._cluster.call, MESSAGING + "FindDataEnd", reply_type=FindDataEndReply, timeout_s=timeout_s)
+        earlier_epochs = [each for each in (await ask(FindDataEndRequest())).epochs if each <= time_ms]
+        reply = await ask(FindDataEndRequest(epochs=earlier_epochs))
+        return reply.HasField("end_time_ms") and reply.end_time_ms < time_ms
+
     async def record(self) -> bool:
-        """Store the present epoch, unless that has happened. Return False after a failure."""
-        epoch = self._cluster.routes.epoch
-        if self._sql is None or epoch == self._recorded_epoch:
+        """Store a row for the present epoch, unless it has one. Return False after a failure."""
+        routes = self._cluster.routes
+        if self._sql is None or (self._recorded_ms is not None and self._recorded_ms >= routes.epoch):
             return True
         spec = self._spec
         try:
-            if epoch > self._joined_epoch:
+            if self._joined_ms < routes.epoch:
                 # Once the row is there, the next process would start at the end.
-                shards = await self._cluster.routes.queue_shards(spec.topic, self._cluster.loop.time() + JOIN_S_MAX)
-                await fix_positions(self._cluster, _from_epoch(spec, epoch), shards, JOIN_S_MAX)
-                self._joined_epoch = epoch
-            await self._sql.run_in_time(partial(start_rows.insert, spec.group, spec.topic, epoch))
+                now_ms = self._now_ms()
+                shards = await routes.queue_shards(spec.topic, self._cluster.loop.time() + JOIN_S_MAX)
+                await fix_positions(self._cluster, _not_after(spec, self._joined_ms), shards, JOIN_S_MAX)
+                self._joined_ms = now_ms
+            await self._sql.run_in_time(partial(start_rows.insert, spec.group, spec.topic, self._joined_ms))
         except Exception as error:  # noqa: BLE001 - any driver error
             log.info("The start of group %s is not recorded in the inbox: %s", spec.group, type(error).__name__)
             if not _is_refused(error):
                 return False
-        self._recorded_epoch = epoch
+        self._recorded_ms = self._joined_ms
         return True
+
+    def _now_ms(self) -> int:
+        """The epoch comes from the clock of the machine that ran the restore, which may be ahead."""
+        return max(self._cluster.routes.clock.deadline_ms(0), self._cluster.routes.epoch)
 
     async def keep_recording(self) -> None:
         """Call `record` until cancelled: a running consumer can outlast a restore."""
@@ -95,8 +109,8 @@ class GroupStart:
             pause_s = POLL_S if await self.record() else min(2 * pause_s, RETRY_S_MAX)
 
 
-def _from_epoch(spec: ConsumerSpec, epoch: int) -> ConsumerSpec:
-    return replace(spec, start_at_ms=min(spec.start_at_ms or epoch, epoch))
+def _not_after(spec: ConsumerSpec, time_ms: int) -> ConsumerSpec:
+    return replace(spec, start_at_ms=min(spec.start_at_ms or time_ms, time_ms))
 
 
 def _is_refused(error: Exception) -> bool:

@@ -78,6 +78,31 @@ def test_a_group_that_is_new_after_the_restore_or_deleted_starts_at_the_end(clus
             tally.admin.delete_group("mailer")
 
 
+def test_a_consumer_that_was_down_during_two_restores_gets_what_arrived_between_them(cluster, path, tmp_path):
+    with mailer(cluster, inbox=f"sqlite:///{path}"):
+        pass
+    restore(cluster, tmp_path / "backups")
+    publish(cluster, "between")
+    with Tally(cluster.url) as tally:
+        tally.admin.create_backup(tmp_path / "backups")
+    restore(cluster, tmp_path / "backups")
+
+    with mailer(cluster, inbox=f"sqlite:///{path}") as handled:
+        assert handled() == ["between", "last"]
+
+
+def test_a_group_of_the_backup_that_is_deleted_after_the_restore_starts_at_the_end(cluster, path, tmp_path):
+    with mailer(cluster, inbox=f"sqlite:///{path}"), Tally(cluster.url) as tally:
+        tally.admin.create_backup(tmp_path / "backups")
+    restore(cluster, tmp_path / "backups")
+    publish(cluster, "unwanted")
+    with Tally(cluster.url) as tally:
+        tally.admin.delete_group("mailer")
+
+    with mailer(cluster, inbox=f"sqlite:///{path}") as handled:
+        assert handled() == ["last"]
+
+
 def start_row_count(path):
     with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as db:
         return db.execute("SELECT COUNT(*) FROM tallymq_inbox WHERE queue_offset < 0").fetchone()[0]
