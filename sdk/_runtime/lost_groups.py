@@ -97,6 +97,12 @@ class GroupStart:
         self._recorded_ms = self._joined_ms
         return True
 
+    async def record_last(self) -> None:
+        """Call `record` at the end. The streams can reach a restored cluster before the routes know of it."""
+        if self._sql is not None:
+            await self._cluster.routes.refresh()
+            await self.record()
+
     def _now_ms(self) -> int:
         """The epoch comes from the clock of the machine that ran the restore, which may be ahead."""
         return max(self._cluster.routes.clock.deadline_ms(0), self._cluster.routes.epoch)

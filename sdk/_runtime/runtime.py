@@ -566,6 +566,7 @@ class Runtime:
 
         await self._background_start.close()
         await stop_tasks(self._recorders)
+        await finish_within(settle_s(), [self._group_starts[number].record_last() for number in self._started])
         if self._broker_watch is not None:
             await stop_tasks([self._broker_watch])
         for puller in self._pullers:

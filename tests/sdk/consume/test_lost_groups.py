@@ -7,6 +7,7 @@ import threading
 import pytest
 
 from tallymq import Tally
+from tallymq._runtime import lost_groups
 from tests.support.nodes import Cluster
 from tests.support.restores import restore
 from tests.support.sdk.relay import every_dialect
@@ -108,10 +109,20 @@ def start_row_count(path):
         return db.execute("SELECT COUNT(*) FROM tallymq_inbox WHERE queue_offset < 0").fetchone()[0]
 
 
-def test_a_group_that_has_outlasted_a_restore_starts_at_the_end_once_it_is_deleted(cluster, path, tmp_path):
+def test_a_running_consumer_records_the_new_epoch(cluster, path, tmp_path):
     with mailer(cluster, inbox=f"sqlite:///{path}"):
         restore(cluster, tmp_path / "backups")
-        wait_for("the row of the new epoch", lambda: start_row_count(path) == 2, WAIT_S)
+
+        assert wait_for("the row of the new epoch", lambda: start_row_count(path) == 2, WAIT_S)
+
+
+def test_a_group_that_has_outlasted_a_restore_starts_at_the_end_once_it_is_deleted(
+    cluster, path, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(lost_groups, "POLL_S", 1_000)
+    with mailer(cluster, inbox=f"sqlite:///{path}") as handled:
+        restore(cluster, tmp_path / "backups")
+        handled()
     publish(cluster, "unwanted")
     with Tally(cluster.url) as tally:
         tally.admin.delete_group("mailer")
