@@ -1,6 +1,6 @@
 """The scenarios for a message that is sent again after the group has passed over its first copy."""
 
-from tallymq.proto.headers import REJECTED_BEFORE, SKIPPED_BEFORE
+from tallymq.proto.headers import REJECTED_BEFORE, SKIPPED_BEFORE, UNRECORDED
 from tests.conformance.program import Transaction
 from tests.conformance.receiving import LEASE_MS, send_as_repaired_handler
 from tests.conformance.rig import Rig, expect, scenario
@@ -88,6 +88,17 @@ def a_dead_letter_that_has_killed_its_consumer_stops_its_copy(rig: Rig) -> None:
     rig.drain()
     rig.expect_handled("shipped", dead=("paid",))
     expect_refused_copy(rig, "paid")
+
+
+@scenario("returning-dead-letters")
+def a_dead_letter_whose_rows_are_refused_says_so(rig: Rig) -> None:
+    broker = rig.broker
+    broker.allow_attempts(1)
+    rig.start()
+    rig.database.run("ALTER TABLE tallymq_inbox ADD CONSTRAINT only_messages CHECK (queue_offset >= 0)")
+    broker.send("paid", key="k")
+    rig.drain(apply_only_shipped)
+    expect("the end of the reason", broker.dead_letters()["paid"][-len(UNRECORDED) :], UNRECORDED)
 
 
 @scenario("skip-horizons")
