@@ -4141,7 +4141,7 @@ type Delivery struct {
 	SkipHorizonTimeMs int64 `protobuf:"varint,24,opt,name=skip_horizon_time_ms,json=skipHorizonTimeMs,proto3" json:"skip_horizon_time_ms,omitempty"`
 	// Names the cluster and the epoch in which that horizon has risen; 0 if it was before the last restore or recovery.
 	// This source's horizons may span lost messages, so they do not apply to what an outbox shipper sends again.
-	// [number, 0 to 9,999]
+	// [hash, 0 to 9,999]
 	SkipHorizonSource uint32 `protobuf:"varint,25,opt,name=skip_horizon_source,json=skipHorizonSource,proto3" json:"skip_horizon_source,omitempty"`
 	// The cluster that a mirror copied these messages from, with their ids; empty if they were published here. No
 	// producer can set it. [name, 0 to 63 bytes]

@@ -23,7 +23,7 @@ SMALL_NAMES = """
     replay_epoch replayed skipped status stored succeeded term topics unanswered waiting waiting_bytes Topic.id
     groups offsets scanned_count syncs topic_id size_bytes delayed_bytes undated purged_delayed unfinished
     remaining_bytes unerased_messages state_bytes unread planned_offsets reapplied redriven overtaken
-    dead_letter_bytes outside_queues_bytes
+    dead_letter_bytes outside_queues_bytes skip_horizon_source
 """
 """Counts, sizes that a machine holds, and values whose range the service limits."""
 
