@@ -48,24 +48,33 @@ class GroupStart:
         """The broker's time just before the group was last given its position."""
         self._recorded_ms: int | None = None
 
-    async def decide(self, spec: ConsumerSpec, deadline: float, timeout_s: float) -> ConsumerSpec:
+    async def decide(
+        self, spec: ConsumerSpec, deadline: float, timeout_s: float, *, has_database: bool
+    ) -> ConsumerSpec:
         """Return `spec` with the group's start. Raises TallyError, such as CheckPostponed."""
         if self._sql is None:
             return spec
         routes = self._cluster.routes
         await routes.refresh_by(deadline)
         self._joined_ms = self._now_ms()
-        try:
-            async with asyncio.timeout(timeout_s):
-                self._recorded_ms = await self._sql.run(partial(start_rows.last_time_ms, spec.group, spec.topic))
-        except Exception as error:
-            if routes.epoch and not _is_refused(error):
-                self._postponed_ms = self._postponed_ms or self._joined_ms
-                raise CheckPostponed(spec, "database", "The cluster's restore may have lost the group.") from error
+        is_known = has_database and await self._read(self._sql, timeout_s)
+        if routes.epoch and not is_known:
+            self._postponed_ms = self._postponed_ms or self._joined_ms
+            raise CheckPostponed(spec, "database", "The cluster's restore may have lost the group.")
         if self._recorded_ms is not None and await self._is_lost(self._recorded_ms, timeout_s):
             return _not_after(spec, self._recorded_ms)
         # A new group gets all that is published after start() has returned.
         return replace(spec, start_at_ms=spec.start_at_ms or self._postponed_ms)
+
+    async def _read(self, sql: BackgroundSql, timeout_s: float) -> bool:
+        """Read the latest row. Return False in an outage of the database."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                self._recorded_ms = await sql.run(partial(start_rows.last_time_ms, self._spec.group, self._spec.topic))
+        except Exception as error:  # noqa: BLE001 - any driver error
+            log.info("The start of group %s cannot be read from the inbox: %s", self._spec.group, type(error).__name__)
+            return _is_refused(error)
+        return True
 
     async def _is_lost(self, time_ms: int, timeout_s: float) -> bool:
         """Return whether a restore or a recovery has lost what the cluster stored at this time."""

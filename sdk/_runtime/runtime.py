@@ -273,7 +273,7 @@ class Runtime:
             start = self._group_starts.setdefault(number, GroupStart(self.cluster, spec, self._executor))
             try:
                 await renames.require_same_name(spec, own, probe_s(), has_database=has_database)
-                spec = await start.decide(spec, deadline, probe_s())
+                spec = await start.decide(spec, deadline, probe_s(), has_database=has_database)
             except TallyError as error:
                 self._unstarted[number] = str(error)
                 if not isinstance(error, CheckPostponed):
