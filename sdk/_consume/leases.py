@@ -152,12 +152,11 @@ class LeaseCalls:
         return lost
 
     def call[Reply: Protobuf](
-        self, shard: int, method: str, request: Protobuf, reply_type: type[Reply], timeout_s: float | None = None
+        self, shard: int, method: str, request: Protobuf, reply_type: type[Reply]
     ) -> Awaitable[Reply]:
-        """Call the leader of a shard, retrying for `timeout_s` (GIVE_UP_S). Raises TallyError."""
+        """Call the leader of a shard, retrying for GIVE_UP_S. Raises TallyError."""
         at = LeaderOf(shard, self._topic, self._lost.call_took)
-        timeout_s = GIVE_UP_S if timeout_s is None else timeout_s
-        return self._cluster.call(MESSAGING + method, request, reply_type, timeout_s, at=at)
+        return self._cluster.call(MESSAGING + method, request, reply_type, GIVE_UP_S, at=at)
 
 
 def _lost(ranges: Sequence[messaging_pb2.LeasedRange], reply: messaging_pb2.LeaseReply) -> set[Leased]:

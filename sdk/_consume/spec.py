@@ -1,7 +1,7 @@
 """What a consumer was registered with, and what follows from those options."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal, Protocol
 from weakref import WeakSet
 
@@ -10,9 +10,10 @@ from tallymq._consume.handler_names import Identify
 from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.pool_queue import PoolQueue
 from tallymq._consume.signature import Signature
-from tallymq._db.sources import Source
+from tallymq._db.sources import Source, without_sessions
 from tallymq._inbox.inbox import Sender
 from tallymq._inbox.keepalive import Keepalive
+from tallymq.exceptions import ConfigurationError
 from tallymq.types import Retry
 
 Handler = Callable[..., object]
@@ -80,6 +81,18 @@ class ConsumerSpec:
     """The workers of all the client's consumers that have the same `source`."""
     on_outcome: Callable[[Outcome, int], None] | None = None
     """Called on the loop with an outcome and a number of messages, once their transaction has ended."""
+
+    def inbox_engine(self) -> Source | None:
+        """Return the source for the client's own queries of the inbox, or None."""
+        try:
+            return self.source and without_sessions(self.source)
+        except ConfigurationError:
+            # Sessions that span several databases have no single engine to query.
+            return None
+
+    def starting_by(self, time_ms: int) -> ConsumerSpec:
+        """Return these options with a start at this time, or at their own time if that is earlier."""
+        return replace(self, start_at_ms=min(self.start_at_ms or time_ms, time_ms))
 
     @property
     def takes_lists(self) -> bool:

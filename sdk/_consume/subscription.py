@@ -90,7 +90,7 @@ class Subscription:
             # has lost the group. In both cases the group wants what follows this time, and nothing older.
             now_ms = self._cluster.routes.clock.deadline_ms(0)
             self._start.start_at = messaging_pb2.START_AT_TIME
-            self._start.start_at_time_ms = min(self._spec.start_at_ms or now_ms, now_ms)
+            self._start.start_at_time_ms = self._spec.starting_by(now_ms).start_at_ms
         self.resume()
         self._per_node.start()
 

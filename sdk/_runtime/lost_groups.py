@@ -8,14 +8,12 @@ if the cluster has lost that time. Otherwise the backup had the group, and only 
 import asyncio
 import logging
 from concurrent.futures import Executor
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from tallymq._consume.groups import JOIN_S_MAX, fix_positions
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import BackgroundSql
-from tallymq._db.sources import without_sessions
 from tallymq._db.tables import misconfiguration
 from tallymq._inbox import start_rows
 from tallymq._runtime.renaming import CheckPostponed
@@ -32,16 +30,12 @@ RETRY_S_MAX = 30.0
 
 
 class GroupStart:
-    """Where one consumer's group starts. Only a consumer with an inbox and a `start_at` needs this."""
+    """Where one consumer's group starts."""
 
-    def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, executor: Executor) -> None:
+    def __init__(self, cluster: ClusterAccess, spec: ConsumerSpec, sql: BackgroundSql) -> None:
         self._cluster = cluster
         self._spec = spec
-        self._sql: BackgroundSql | None = None
-        if spec.source is not None and not spec.from_start and cluster.settings.transport.has_nodes:
-            # Sessions that span several databases have no single engine to query.
-            with suppress(ConfigurationError):
-                self._sql = BackgroundSql(without_sessions(spec.source), executor)
+        self._sql = sql
         self._postponed_ms = 0
         """The broker's time at the first start that an outage of the database has postponed."""
         self._joined_ms = 0
@@ -52,25 +46,24 @@ class GroupStart:
         self, spec: ConsumerSpec, deadline: float, timeout_s: float, *, has_database: bool
     ) -> ConsumerSpec:
         """Return `spec` with the group's start. Raises TallyError, such as CheckPostponed."""
-        if self._sql is None:
-            return spec
         routes = self._cluster.routes
         await routes.refresh_by(deadline)
         self._joined_ms = self._now_ms()
-        is_known = has_database and await self._read(self._sql, timeout_s)
+        is_known = has_database and await self._read(timeout_s)
         if routes.epoch and not is_known:
             self._postponed_ms = self._postponed_ms or self._joined_ms
             raise CheckPostponed(spec, "database", "The cluster's restore may have lost the group.")
         if self._recorded_ms is not None and await self._is_lost(self._recorded_ms, timeout_s):
-            return _not_after(spec, self._recorded_ms)
+            return spec.starting_by(self._recorded_ms)
         # A new group gets all that is published after start() has returned.
         return replace(spec, start_at_ms=spec.start_at_ms or self._postponed_ms)
 
-    async def _read(self, sql: BackgroundSql, timeout_s: float) -> bool:
+    async def _read(self, timeout_s: float) -> bool:
         """Read the latest row. Return False in an outage of the database."""
+        read = partial(start_rows.last_time_ms, self._spec.group, self._spec.topic)
         try:
             async with asyncio.timeout(timeout_s):
-                self._recorded_ms = await sql.run(partial(start_rows.last_time_ms, self._spec.group, self._spec.topic))
+                self._recorded_ms = await self._sql.run(read)
         except Exception as error:  # noqa: BLE001 - any driver error
             log.info("The start of group %s cannot be read from the inbox: %s", self._spec.group, type(error).__name__)
             return _is_refused(error)
@@ -88,7 +81,7 @@ class GroupStart:
     async def record(self) -> bool:
         """Store a row for the present epoch, unless it has one. Return False after a failure."""
         routes = self._cluster.routes
-        if self._sql is None or (self._recorded_ms is not None and self._recorded_ms >= routes.epoch):
+        if self._recorded_ms is not None and self._recorded_ms >= routes.epoch:
             return True
         spec = self._spec
         try:
@@ -96,7 +89,7 @@ class GroupStart:
                 # Once the row is there, the next process would start at the end.
                 now_ms = self._now_ms()
                 shards = await routes.queue_shards(spec.topic, self._cluster.loop.time() + JOIN_S_MAX)
-                await fix_positions(self._cluster, _not_after(spec, self._joined_ms), shards, JOIN_S_MAX)
+                await fix_positions(self._cluster, spec.starting_by(self._joined_ms), shards, JOIN_S_MAX)
                 self._joined_ms = now_ms
             await self._sql.run_in_time(partial(start_rows.insert, spec.group, spec.topic, self._joined_ms))
         except Exception as error:  # noqa: BLE001 - any driver error
@@ -108,9 +101,8 @@ class GroupStart:
 
     async def record_last(self) -> None:
         """Call `record` at the end. The streams can reach a restored cluster before the routes know of it."""
-        if self._sql is not None:
-            await self._cluster.routes.refresh()
-            await self.record()
+        await self._cluster.routes.refresh()
+        await self.record()
 
     def _now_ms(self) -> int:
         """The epoch comes from the clock of the machine that ran the restore, which may be ahead."""
@@ -119,13 +111,17 @@ class GroupStart:
     async def keep_recording(self) -> None:
         """Call `record` until cancelled: a running consumer can outlast a restore."""
         pause_s = POLL_S
-        while self._sql is not None:
+        while True:
             await asyncio.sleep(jitter(pause_s))
             pause_s = POLL_S if await self.record() else min(2 * pause_s, RETRY_S_MAX)
 
 
-def _not_after(spec: ConsumerSpec, time_ms: int) -> ConsumerSpec:
-    return replace(spec, start_at_ms=min(spec.start_at_ms or time_ms, time_ms))
+def group_start(cluster: ClusterAccess, spec: ConsumerSpec, executor: Executor) -> GroupStart | None:
+    """Return None unless the consumer has a `start_at`, an inbox, and a cluster that can be restored."""
+    if spec.from_start or not cluster.settings.transport.has_nodes:
+        return None
+    source = spec.inbox_engine()
+    return None if source is None else GroupStart(cluster, spec, BackgroundSql(source, executor))
 
 
 def _is_refused(error: Exception) -> bool:

@@ -25,7 +25,7 @@ from tallymq._consume.broadcast import READ, first_read
 from tallymq._consume.received import message_of
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import BackgroundSql, Make
-from tallymq._db.sources import Source, without_sessions
+from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement, text
 from tallymq._db.tables import misconfiguration
 from tallymq._db.visibility import Unreadable
@@ -87,7 +87,7 @@ class RenameCheck:
         `own` are the groups in which this program consumes the topic. Raises CheckPostponed, and TallyError if the
         topic cannot be read.
         """
-        source = _inbox_to_check(spec)
+        source = spec.inbox_engine() if spec.has_default_group else None
         if source is None:
             return
         started = await self._ask_broker(spec.group, timeout_s / 2)
@@ -166,16 +166,6 @@ class RenameCheck:
                 raise wrong from error
             log.warning("The inbox cannot be read now: %s: %s", type(error).__name__, error)
             raise CheckPostponed(spec, "database") from error
-
-
-def _inbox_to_check(spec: ConsumerSpec) -> Source | None:
-    if not spec.has_default_group or spec.source is None:
-        return None
-    try:
-        return without_sessions(spec.source)
-    except ConfigurationError:
-        # Sessions that span several databases have no single engine to query.
-        return None
 
 
 def _read_first_rows(spec: ConsumerSpec, own: Collection[str]) -> Generator[Statement, Rows, dict[str, bool | None]]:

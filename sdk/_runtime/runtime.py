@@ -53,7 +53,7 @@ from tallymq._runtime.health import (
     rejected,
     watch_broker,
 )
-from tallymq._runtime.lost_groups import GroupStart
+from tallymq._runtime.lost_groups import GroupStart, group_start
 from tallymq._runtime.renaming import CheckPostponed, RenameCheck
 from tallymq._runtime.topics import DeclaredTopics
 from tallymq._runtime.unshipped import UnshippedRows
@@ -270,10 +270,12 @@ class Runtime:
             has_database = await self._probe_inbox(spec, probe_s())
             await probe(self._upkeep.probe(spec.source), "tallymq_pruned", probe_s())
             own = {spec.group, *self._registry._groups.get(spec.topic, ())}
-            start = self._group_starts.setdefault(number, GroupStart(self.cluster, spec, self._executor))
+            start = self._group_starts.get(number) or group_start(self.cluster, spec, self._executor)
             try:
                 await renames.require_same_name(spec, own, probe_s(), has_database=has_database)
-                spec = await start.decide(spec, deadline, probe_s(), has_database=has_database)
+                if start is not None:
+                    self._group_starts[number] = start
+                    spec = await start.decide(spec, deadline, probe_s(), has_database=has_database)
             except TallyError as error:
                 self._unstarted[number] = str(error)
                 if not isinstance(error, CheckPostponed):
@@ -282,9 +284,9 @@ class Runtime:
             else:
                 self._unstarted.pop(number, None)
                 await self._start_consumer(number, spec, deadline)
-                if has_database:
+                if start is not None and has_database:
                     await finish_within(probe_s(), [start.record()])
-                if self._closing is None:
+                if start is not None and self._closing is None:
                     self._recorders.append(asyncio.create_task(start.keep_recording()))
         await self.group_claims.wait_for_first_tries(probe_s())
         if postponed is not None:
@@ -566,7 +568,8 @@ class Runtime:
 
         await self._background_start.close()
         await stop_tasks(self._recorders)
-        await finish_within(settle_s(), [self._group_starts[number].record_last() for number in self._started])
+        starts = [start for number, start in self._group_starts.items() if number in self._started]
+        await finish_within(settle_s(), [start.record_last() for start in starts])
         if self._broker_watch is not None:
             await stop_tasks([self._broker_watch])
         for puller in self._pullers:
