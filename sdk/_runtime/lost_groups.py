@@ -11,6 +11,7 @@ from concurrent.futures import Executor
 from dataclasses import replace
 from functools import partial
 
+from tallymq._base.failure_streak import FailureStreak
 from tallymq._consume.groups import JOIN_S_MAX, fix_positions
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import BackgroundSql
@@ -36,6 +37,7 @@ class GroupStart:
         self._cluster = cluster
         self._spec = spec
         self._sql = sql
+        self.streak = FailureStreak(f"Recording the start of group {spec.group} on {spec.topic}")
         self._postponed_ms = 0
         """The broker's time at the first start that an outage of the database has postponed."""
         self._joined_ms = 0
@@ -95,7 +97,9 @@ class GroupStart:
         except Exception as error:  # noqa: BLE001 - any driver error
             log.info("The start of group %s is not recorded in the inbox: %s", spec.group, type(error).__name__)
             if not _is_refused(error):
+                self.streak.failed(error)
                 return False
+        self.streak.succeeded()
         self._recorded_ms = self._joined_ms
         return True
 

@@ -348,6 +348,7 @@ class Runtime:
     def _streaks(self) -> list[FailureStreak]:
         """Return the failure streaks of the background loops. Thread-safe."""
         streaks = [self._cleaner.streak, *self._upkeep.streaks]
+        streaks += [start.streak for start in list(self._group_starts.values())]
         if self._shipper is not None:
             streaks += [self._shipper.streak, self._shipper.keeper.streak]
         if self._checks is not None:

@@ -7,6 +7,7 @@ import threading
 import pytest
 
 from tallymq import Tally
+from tallymq._base import failure_streak
 from tallymq._runtime import lost_groups
 from tests.support.nodes import Cluster
 from tests.support.restores import restore
@@ -161,3 +162,17 @@ def test_the_row_does_not_make_another_service_look_renamed(cluster, path):
         tally.start()
 
         assert wait_for("the message", lambda: billed, WAIT_S) == ["old"]
+
+
+def test_health_names_a_row_that_cannot_be_stored_until_it_is(cluster, path, monkeypatch):
+    monkeypatch.setattr(failure_streak, "FAILING_S", 0)
+    with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as db:
+        db.execute("CREATE TRIGGER closed BEFORE INSERT ON tallymq_inbox BEGIN SELECT RAISE(ABORT, 'closed'); END")
+        with Tally(cluster.url, inbox=f"sqlite:///{path}") as tally:
+            tally.consumer("orders", group="mailer", start_at="latest")(lambda message, db: None)
+            tally.start()
+            assert "Recording the start of group mailer on orders keeps failing" in " ".join(tally.health().problems)
+
+            db.execute("DROP TRIGGER closed")
+            wait_for("a healthy client", lambda: not tally.health().problems, WAIT_S)
+    assert start_row_count(path) == 1
