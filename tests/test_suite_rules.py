@@ -203,15 +203,16 @@ def test_the_files_of_every_shard_exist():
     assert [path for path in shards.IN_EVERY_SHARD if not (HERE.parent / path).exists()] == []
 
 
-def names_in_ci(source: str) -> set[str]:
-    """Return the tests of a file that have no `soak` mark, on themselves, on a case or on the file."""
-    if "mark.soak" not in source:
+def names_in_ci(source: str, marks: str = "soak") -> set[str]:
+    """Return the tests of a file that have none of these marks, on themselves, on a case or on the file."""
+    has_mark = re.compile(rf"mark\.({marks})\b").search
+    if not has_mark(source):
         return set(re.findall(r"^(?:async )?def (test_\w+)", source, re.MULTILINE))
     body = ast.parse(source).body
-    if any(isinstance(node, ast.Assign) and "mark.soak" in ast.unparse(node) for node in body):
+    if any(isinstance(node, ast.Assign) and has_mark(ast.unparse(node)) for node in body):
         return set()
     functions = [node for node in body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
-    return {each.name for each in functions if not any("mark.soak" in ast.unparse(d) for d in each.decorator_list)}
+    return {each.name for each in functions if not any(has_mark(ast.unparse(d)) for d in each.decorator_list)}
 
 
 def test_soak_tests_do_not_count_as_run_in_ci() -> None:
@@ -220,7 +221,13 @@ def test_soak_tests_do_not_count_as_run_in_ci() -> None:
 
 
 def test_every_promise_has_a_test_that_runs_in_ci() -> None:
-    in_ci = {name for path in HERE.rglob("test_*.py") for name in names_in_ci(path.read_text(encoding="utf-8"))}
+    promised = set().union(*PROMISES.values())
+    in_ci = set()
+    for path in HERE.rglob("test_*.py"):
+        source = path.read_text(encoding="utf-8")
+        is_in_every_shard = path.relative_to(HERE.parent).as_posix().startswith(shards.IN_EVERY_SHARD)
+        if promised.intersection(re.findall(r"def (test_\w+)", source)):
+            in_ci |= names_in_ci(source, "soak" if is_in_every_shard else "soak|long")
     assert [number for number, tests in PROMISES.items() if not in_ci & tests] == []
 
 

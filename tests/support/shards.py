@@ -14,6 +14,9 @@ IN_EVERY_SHARD = (
     "tests/clients/go/test_module.py",
     "tests/clients/node/test_manifest.py",
     "tests/newest/test_client.py",
+    # These have the tests of the promises that no quick test covers.
+    "tests/service/features/mqtt/test_sessions.py",
+    "tests/service/peers/test_remote_shards.py",
 )
 
 
