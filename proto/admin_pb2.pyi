@@ -2483,14 +2483,16 @@ class RefusedName(_message.Message):
     def __init__(self, name: _Optional[str] = ..., user: _Optional[str] = ..., client_id: _Optional[str] = ..., error: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class DatabaseConflict(_message.Message):
-    __slots__ = ("group", "topic", "message")
+    __slots__ = ("group", "topic", "message", "is_filter_lost")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    IS_FILTER_LOST_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     message: str
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
+    is_filter_lost: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., message: _Optional[str] = ..., is_filter_lost: bool = ...) -> None: ...
 
 class UnreadTopic(_message.Message):
     __slots__ = ("group", "topic", "duration_ms")

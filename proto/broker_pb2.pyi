@@ -235,20 +235,22 @@ class CheckedMessage(_message.Message):
     def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ...) -> None: ...
 
 class ClaimGroupRequest(_message.Message):
-    __slots__ = ("topic", "consumer_group", "database", "is_fresh", "token", "wait_ms")
+    __slots__ = ("topic", "consumer_group", "database", "is_fresh", "token", "wait_ms", "filter_mark")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     IS_FRESH_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    FILTER_MARK_FIELD_NUMBER: _ClassVar[int]
     topic: str
     consumer_group: str
     database: InboxDatabase
     is_fresh: bool
     token: bytes
     wait_ms: int
-    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., database: _Optional[_Union[InboxDatabase, _Mapping]] = ..., is_fresh: bool = ..., token: _Optional[bytes] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+    filter_mark: str
+    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., database: _Optional[_Union[InboxDatabase, _Mapping]] = ..., is_fresh: bool = ..., token: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., filter_mark: _Optional[str] = ...) -> None: ...
 
 class InboxDatabase(_message.Message):
     __slots__ = ("dialect", "name", "id", "servers", "instance")
@@ -275,19 +277,23 @@ class ServerHeartbeats(_message.Message):
     def __init__(self, row: _Optional[str] = ..., first_time_ms: _Optional[int] = ..., last_time_ms: _Optional[int] = ...) -> None: ...
 
 class ClaimGroupReply(_message.Message):
-    __slots__ = ("must_wait", "problem", "identify_again", "token")
+    __slots__ = ("must_wait", "problem", "identify_again", "token", "filter_mark", "is_filter_lost")
     MUST_WAIT_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     IDENTIFY_AGAIN_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
+    FILTER_MARK_FIELD_NUMBER: _ClassVar[int]
+    IS_FILTER_LOST_FIELD_NUMBER: _ClassVar[int]
     must_wait: bool
     problem: str
     identify_again: bool
     token: bytes
-    def __init__(self, must_wait: bool = ..., problem: _Optional[str] = ..., identify_again: bool = ..., token: _Optional[bytes] = ...) -> None: ...
+    filter_mark: str
+    is_filter_lost: bool
+    def __init__(self, must_wait: bool = ..., problem: _Optional[str] = ..., identify_again: bool = ..., token: _Optional[bytes] = ..., filter_mark: _Optional[str] = ..., is_filter_lost: bool = ...) -> None: ...
 
 class ReceiveRequest(_message.Message):
-    __slots__ = ("topic", "consumer_group", "max_messages", "wait_ms", "lease_ms", "start_at_latest", "start_at_time_ms", "tags", "where", "decompress", "manual_attempts", "max_per_key")
+    __slots__ = ("topic", "consumer_group", "max_messages", "wait_ms", "lease_ms", "start_at_latest", "start_at_time_ms", "tags", "where", "decompress", "manual_attempts", "max_per_key", "filter_mark")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
@@ -300,6 +306,7 @@ class ReceiveRequest(_message.Message):
     DECOMPRESS_FIELD_NUMBER: _ClassVar[int]
     MANUAL_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     MAX_PER_KEY_FIELD_NUMBER: _ClassVar[int]
+    FILTER_MARK_FIELD_NUMBER: _ClassVar[int]
     topic: str
     consumer_group: str
     max_messages: int
@@ -312,7 +319,8 @@ class ReceiveRequest(_message.Message):
     decompress: bool
     manual_attempts: bool
     max_per_key: int
-    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., decompress: bool = ..., manual_attempts: bool = ..., max_per_key: _Optional[int] = ...) -> None: ...
+    filter_mark: str
+    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., decompress: bool = ..., manual_attempts: bool = ..., max_per_key: _Optional[int] = ..., filter_mark: _Optional[str] = ...) -> None: ...
 
 class ReceiveReply(_message.Message):
     __slots__ = ("messages",)

@@ -38,6 +38,8 @@ SKIPPED_BEFORE = "skipped before"
 """The same for a message that has returned from before its group's skip horizon."""
 UNRECORDED = " (not recorded in the inbox)"
 """Ends the reason of a dead letter that has no dead-letter rows. The state machine knows this text too."""
+UNREAD_FILTER_MARK = "unread"
+"""What a consumer states in place of its filter mark until it has read that from its inbox."""
 _NUMBER = re.compile(r"[0-9a-f]{32}")
 
 
@@ -54,6 +56,8 @@ class _Times(Protocol):
     def skip_horizon_source(self) -> int: ...
     @property
     def replay_epoch(self) -> int: ...
+    @property
+    def is_rerun(self) -> bool: ...
 
 
 def header_of(record: messaging_pb2.Record, name: str) -> str:
@@ -87,7 +91,7 @@ def repair_time_ms(topic: str, record: messaging_pb2.Record) -> int:
 
 
 def first_copy_time_ms(topic: str, record: messaging_pb2.Record) -> int:
-    """Return the time of a first copy if a repair or a resend has sent the record again, and otherwise 0."""
+    """Return the time of a first copy if the record says that it is or may be a copy, and otherwise 0."""
     return repair_time_ms(topic, record) or record.first_copy_time_ms
 
 
@@ -102,7 +106,17 @@ def returning_time_ms(delivery: _Times, record: messaging_pb2.Record, first_copy
 
 def may_be_lost(delivery: _Times, record: messaging_pb2.Record) -> bool:
     """Return whether a shipper has resent the record, so that the horizons of the delivery's source do not apply."""
-    return bool(delivery.skip_horizon_source and record.first_copy_time_ms)
+    return bool(delivery.skip_horizon_source and record.may_be_lost)
+
+
+def rerun_time_ms(delivery: _Times, record: messaging_pb2.Record) -> int:
+    """Return the earliest time of a first run, if a handler may have run in commits that its database has lost.
+
+    That holds for a message that the group had before a reset, and for a copy from a sender that may have lost commits:
+    the two may share a database. A resend mostly brings what the cluster lost before any handler got it.
+    """
+    from_sender_ms = 0 if record.may_be_lost else record.first_copy_time_ms
+    return from_sender_ms or (delivery.visible_time_ms if delivery.is_rerun else 0)
 
 
 def outbox_id(topic: str, record: messaging_pb2.Record) -> str:

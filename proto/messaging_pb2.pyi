@@ -35,7 +35,7 @@ LEASE_RESULT_OK: LeaseResult
 LEASE_RESULT_LOST: LeaseResult
 
 class Record(_message.Message):
-    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes", "database", "database_server", "database_instance", "first_copy_time_ms", "resent_by_hand")
+    __slots__ = ("key", "tag", "keys", "headers", "body", "priority", "born_time_ms", "compression", "plain_bytes", "database", "database_server", "database_instance", "first_copy_time_ms", "resent_by_hand", "may_be_lost", "written_time_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TAG_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
@@ -50,6 +50,8 @@ class Record(_message.Message):
     DATABASE_INSTANCE_FIELD_NUMBER: _ClassVar[int]
     FIRST_COPY_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     RESENT_BY_HAND_FIELD_NUMBER: _ClassVar[int]
+    MAY_BE_LOST_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     tag: str
     keys: _containers.RepeatedScalarFieldContainer[str]
@@ -64,7 +66,9 @@ class Record(_message.Message):
     database_instance: int
     first_copy_time_ms: int
     resent_by_hand: bool
-    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ..., database: _Optional[int] = ..., database_server: _Optional[int] = ..., database_instance: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ..., resent_by_hand: bool = ...) -> None: ...
+    may_be_lost: bool
+    written_time_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., tag: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., body: _Optional[bytes] = ..., priority: _Optional[int] = ..., born_time_ms: _Optional[int] = ..., compression: _Optional[_Union[Compression, str]] = ..., plain_bytes: _Optional[int] = ..., database: _Optional[int] = ..., database_server: _Optional[int] = ..., database_instance: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ..., resent_by_hand: bool = ..., may_be_lost: bool = ..., written_time_ms: _Optional[int] = ...) -> None: ...
 
 class Header(_message.Message):
     __slots__ = ("name", "value")
@@ -531,7 +535,7 @@ class SubscribeRequest(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., start: _Optional[_Union[SubscribeStart, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., acknowledge: _Optional[_Union[AcknowledgeRequest, _Mapping]] = ..., negative_acknowledge: _Optional[_Union[NegativeAcknowledgeRequest, _Mapping]] = ..., extend: _Optional[_Union[ExtendRequest, _Mapping]] = ..., release: _Optional[_Union[ReleaseRequest, _Mapping]] = ...) -> None: ...
 
 class SubscribeStart(_message.Message):
-    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where", "accepts_more_deliveries", "accepts_open_leases", "heartbeat_ms", "handler")
+    __slots__ = ("consumer_group", "topic", "consumer", "lease_ms", "start_at", "delivery_records_max", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where", "accepts_more_deliveries", "accepts_open_leases", "heartbeat_ms", "handler", "filter_mark")
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
@@ -547,6 +551,7 @@ class SubscribeStart(_message.Message):
     ACCEPTS_OPEN_LEASES_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_MS_FIELD_NUMBER: _ClassVar[int]
     HANDLER_FIELD_NUMBER: _ClassVar[int]
+    FILTER_MARK_FIELD_NUMBER: _ClassVar[int]
     consumer_group: str
     topic: str
     consumer: int
@@ -562,7 +567,8 @@ class SubscribeStart(_message.Message):
     accepts_open_leases: bool
     heartbeat_ms: int
     handler: Handler
-    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., accepts_more_deliveries: bool = ..., accepts_open_leases: bool = ..., heartbeat_ms: _Optional[int] = ..., handler: _Optional[_Union[Handler, _Mapping]] = ...) -> None: ...
+    filter_mark: str
+    def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., consumer: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at: _Optional[_Union[StartAt, str]] = ..., delivery_records_max: _Optional[int] = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., accepts_more_deliveries: bool = ..., accepts_open_leases: bool = ..., heartbeat_ms: _Optional[int] = ..., handler: _Optional[_Union[Handler, _Mapping]] = ..., filter_mark: _Optional[str] = ...) -> None: ...
 
 class Handler(_message.Message):
     __slots__ = ("name", "code_digest")
@@ -619,7 +625,7 @@ class SubscribeReply(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., heartbeat: bool = ..., handler_conflict: _Optional[_Union[HandlerConflict, _Mapping]] = ...) -> None: ...
 
 class Delivery(_message.Message):
-    __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "last_attempt", "inherited_time_ms", "skip_horizon_time_ms", "skip_horizon_source", "origin")
+    __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "last_attempt", "inherited_time_ms", "skip_horizon_time_ms", "skip_horizon_source", "is_rerun", "origin")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -645,6 +651,7 @@ class Delivery(_message.Message):
     INHERITED_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     SKIP_HORIZON_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     SKIP_HORIZON_SOURCE_FIELD_NUMBER: _ClassVar[int]
+    IS_RERUN_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     topic: str
     queue: int
@@ -671,8 +678,9 @@ class Delivery(_message.Message):
     inherited_time_ms: int
     skip_horizon_time_ms: int
     skip_horizon_source: int
+    is_rerun: bool
     origin: str
-    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[_Union[RecordBatch, _Mapping]] = ..., ordered_by_key: bool = ..., suspect: bool = ..., refundable: bool = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., repair_time_ms: _Optional[int] = ..., skip_held: bool = ..., last_attempt: bool = ..., inherited_time_ms: _Optional[int] = ..., skip_horizon_time_ms: _Optional[int] = ..., skip_horizon_source: _Optional[int] = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[_Union[RecordBatch, _Mapping]] = ..., ordered_by_key: bool = ..., suspect: bool = ..., refundable: bool = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., repair_time_ms: _Optional[int] = ..., skip_held: bool = ..., last_attempt: bool = ..., inherited_time_ms: _Optional[int] = ..., skip_horizon_time_ms: _Optional[int] = ..., skip_horizon_source: _Optional[int] = ..., is_rerun: bool = ..., origin: _Optional[str] = ...) -> None: ...
 
 class FetchRequest(_message.Message):
     __slots__ = ("consumer_group", "topic", "consumer", "records_max", "record_bytes_max", "wait_ms", "lease_ms", "start_at", "key_records_max", "refund_expired", "start_at_time_ms", "tags", "where")

@@ -495,7 +495,7 @@ class Message(_Readable):
         replay_epoch: Not 0 if an operator has reset the group to apply this message again. `inbox_id` and `outbox_id`
             change with it.
         original_outbox_id: `outbox_id` as it is without a replay epoch.
-        first_copy_time_ms: Not 0 if a repair or a resend has sent it again: the time of its first copy, in Unix
+        first_copy_time_ms: Not 0 if it is or may be a copy, as after a repair: the time of its first copy, in Unix
             milliseconds. A redrive clears it.
         inherited_time_ms: On a key-ordered topic, not 0 if the group may have finished it before a restore of the
             cluster, or at another site. A redrive clears it.
@@ -503,6 +503,7 @@ class Message(_Readable):
         returning_time_ms: Not 0 if the message returns by itself: the time that an inbox compares with that horizon.
         skip_horizon_source: A number for the cluster and the epoch in which that horizon has risen.
         may_be_lost: Whether a shipper has sent it again, so that the horizons of that source do not apply.
+        rerun_time_ms: Not 0 if its handler may have run before, as before a reset: the earliest time of that run.
         origin: The cluster that a mirror copied it from, with the same `id`; empty if it was published here.
         repeat: Whether the message comes from a redrive or a repair: see `Repeat`.
 
@@ -529,6 +530,7 @@ class Message(_Readable):
     returning_time_ms: int = field(default=0, kw_only=True)
     skip_horizon_source: int = field(default=0, kw_only=True)
     may_be_lost: bool = field(default=False, kw_only=True)
+    rerun_time_ms: int = field(default=0, kw_only=True)
 
     @property
     def inbox_id(self) -> str:

@@ -201,10 +201,13 @@ func (o *Out) identify(topic string, record *pb.Record) bool {
 	addHeader(record, derivedHeader, derivedValue(id, topic, record))
 	if o.cause.repairMs != 0 {
 		addHeader(record, repairHeader, strconv.FormatInt(o.cause.repairMs, 10))
+	} else {
+		record.FirstCopyTimeMs = o.cause.rerunMs
 	}
 	// The spare space is what the Python SDK leaves, so that both give ids to the same messages.
 	if !hasSpace(record, 1, 128) {
 		record.Headers = headers
+		record.FirstCopyTimeMs = 0
 		return false
 	}
 	return true

@@ -77,7 +77,7 @@ func (in *inbox[Tx]) isSkipped(ctx context.Context, m *Delivery) (bool, error) {
 		return false, nil
 	}
 	// This cluster's own horizons span the time that it has lost, so they do not stop what a shipper sends again.
-	mayBeLost := source != 0 && m.batch.Records.Records[m.number].FirstCopyTimeMs != 0
+	mayBeLost := source != 0 && m.batch.Records.Records[m.number].MayBeLost
 	for other, horizonMs := range byQueue[queue] {
 		if returningMs <= horizonMs && (!mayBeLost || other != source) {
 			return true, nil

@@ -130,6 +130,8 @@ class ConsumerOptions(Struct, frozen=True):
     """Whether a subscription is told of the leases that are open under `consumer`, to release those that it lacks."""
     key_run_max: int = 0
     """Replaces `key_records_max`, and reserves a fencing token for each message of a key."""
+    filter_mark: str = ""
+    """What the consumer's inbox knows of an operator's filter; see `filter_marks`."""
 
 
 class Delivered(Struct, frozen=True):
@@ -162,6 +164,7 @@ class Delivered(Struct, frozen=True):
     inherited_time_ms: int = 0
     skip_horizon_time_ms: int = 0
     skip_horizon_source: int = 0
+    is_rerun: bool = False
 
 
 class SessionOptions(Struct, frozen=True):

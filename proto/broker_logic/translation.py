@@ -75,6 +75,7 @@ def delivery_of(
         inherited_time_ms=span.inherited_ms,
         skip_horizon_time_ms=span.skip_horizon_ms,
         skip_horizon_source=_horizon_source(span, cluster_name),
+        is_rerun=span.is_rerun,
     )
 
 

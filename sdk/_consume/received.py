@@ -18,6 +18,7 @@ from tallymq.proto.headers import (
     may_be_lost,
     outbox_id,
     repair_time_ms,
+    rerun_time_ms,
     returning_time_ms,
 )
 from tallymq.types import NO_REPEAT, Message, Repeat, utc_time
@@ -37,6 +38,7 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
     sent_id = (derived or outbox_id(delivery.topic, record)) if has_internal else ""
     first_copy_ms = first_copy_time_ms(delivery.topic, record) if sent_id and not delivery.redriven else 0
     may_return = (first_copy_ms or delivery.inherited_time_ms) and delivery.ordered_by_key
+    may_be_rerun = (first_copy_ms or delivery.is_rerun) and not delivery.redriven
     return Message(
         id=message_id(delivery.instance, delivery.sequence, position),
         topic=delivery.topic,
@@ -55,6 +57,7 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         returning_time_ms=returning_time_ms(delivery, record, first_copy_ms) if may_return else 0,
         skip_horizon_source=delivery.skip_horizon_source,
         may_be_lost=bool(may_return) and may_be_lost(delivery, record),
+        rerun_time_ms=rerun_time_ms(delivery, record) if may_be_rerun else 0,
         is_derived=bool(derived),
         replay_epoch=delivery.replay_epoch,
         origin=delivery.origin,

@@ -47,14 +47,15 @@ class Held(Reject):
 class Cause:
     """The incoming message that a transaction is handling, from which the ids of its outgoing messages are derived."""
 
-    def __init__(self, *names: str, repeat: Repeat = NO_REPEAT) -> None:
-        self.set(*names, repeat=repeat)
+    def __init__(self, *names: str, repeat: Repeat = NO_REPEAT, rerun_ms: int = 0) -> None:
+        self.set(*names, repeat=repeat, rerun_ms=rerun_ms)
 
-    def set(self, *names: str, repeat: Repeat = NO_REPEAT) -> None:
+    def set(self, *names: str, repeat: Repeat = NO_REPEAT, rerun_ms: int = 0) -> None:
         """Begin a handler call whose cause `names` identify. Without names, the call's messages get no derived ids."""
         self._names = names
         self._positions: dict[tuple[str, str], int] = {}
         self.repeat = repeat
+        self._rerun_ms = rerun_ms
         self._is_held = self._has_returned = False
 
     def withhold(self) -> None:
@@ -97,7 +98,8 @@ class Cause:
         record = messaging_pb2.Record.FromString(message.record)
         kind = (message.topic, record.tag)
         self._positions[kind] = self._positions.get(kind, 0) + 1
-        return with_derived_id(message, record, Derivation(self._names, self._positions[kind], self.repeat.repair_ms))
+        derivation = Derivation(self._names, self._positions[kind], self.repeat.repair_ms, self._rerun_ms)
+        return with_derived_id(message, record, derivation)
 
 
 def with_derived_id(message: Outgoing, record: messaging_pb2.Record, derivation: Derivation) -> Outgoing | None:

@@ -76,7 +76,7 @@ class Horizon:
         for message in messages:
             time_ms = time_of(message)
             if message.first_copy_time_ms:
-                # A repair or a resend has sent this message again. The row that matters is that of the first copy.
+                # This message is or may be a copy. The row that matters is that of the first copy.
                 time_ms = min(time_ms, max(message.first_copy_time_ms, message.replay_epoch))
             if time_ms > inserted_ms - YOUNG_MS:
                 continue

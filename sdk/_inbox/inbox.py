@@ -359,7 +359,8 @@ class Inbox:
     def _set_cause(self, messages: Sequence[Message], number: int) -> None:
         message = messages[number]
         if not self._takes_lists:
-            self._cause.set(self._group, message.original_outbox_id or message.id, repeat=message.repeat)
+            name = message.original_outbox_id or message.id
+            self._cause.set(self._group, name, repeat=message.repeat, rerun_ms=message.rerun_time_ms)
         elif len(messages) == 1:
             # The messages of a batch handler get no derived ids, because another run may group the incoming messages
             # differently.

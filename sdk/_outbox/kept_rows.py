@@ -16,9 +16,9 @@ from dataclasses import replace
 from itertools import accumulate
 from typing import Any, NamedTuple
 
-from tallymq._base.records import RECORD_BYTES_MAX
 from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq._outbox import packing, reading, rows
+from tallymq._outbox.lost_commits import as_copy
 from tallymq._outbox.rows import Row
 from tallymq.databases import schema
 from tallymq.proto.messaging_pb2 import Record
@@ -164,12 +164,10 @@ def put_back(
 
 def _as_copy(row: Row, sent_ms: int, *, is_by_hand: bool) -> Row:
     """Return a row with the time of its first copy, by which an inbox knows that it may have had the message."""
-    message = row.outgoing
-    copy = Record.FromString(message.record)
-    copy.first_copy_time_ms = copy.first_copy_time_ms or max(sent_ms, message.delivery_time_ms)
+    copy = Record.FromString(row.outgoing.record)
     copy.resent_by_hand = is_by_hand
-    record = copy.SerializeToString()
-    return replace(row, outgoing=replace(message, record=record)) if len(record) <= RECORD_BYTES_MAX else row
+    copy.may_be_lost = True
+    return replace(row, outgoing=as_copy(row.outgoing, copy, sent_ms))
 
 
 def delete_oldest(

@@ -27,7 +27,7 @@ import xxhash
 from tallymq._db.identity import identify
 from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq._inbox.sql.pruning import clock_ms
-from tallymq._outbox import keeping, kept_rows, reading, rows
+from tallymq._outbox import keeping, kept_rows, lost_commits, reading, rows
 from tallymq._outbox.keeping import Keeping
 from tallymq._outbox.rows import Row, begin_watched
 from tallymq.databases import schema
@@ -39,6 +39,8 @@ LEASE_MS_MAX = 60_000
 LOCKED = 2**63 - 1
 """The highest possible token. Stored data: every release since 0.3.0 marks a locked lease with it."""
 
+_DATABASE_BITS = 32
+"""The low bits of a source's stored id are the hash of its database. They are 0 until it has one."""
 _HELD = "producer_group = ? AND owner = ? AND token = ?"
 
 
@@ -61,6 +63,8 @@ class Round:
     """
     keeping: Keeping | None = None
     """The group's row in `tallymq_keeping` at the acquisition, if the group keeps the rows that it ships."""
+    copies_until_ms: int = 0
+    """See `lost_commits`."""
 
 
 @dataclass(slots=True)
@@ -72,6 +76,7 @@ class Published:
     names: list[bytes] = field(default_factory=list)
     """The rows that an earlier shipper has published, encoded by `rows.names_of`."""
     token_min: int = 0
+    """Not 0 if a shard knows a higher token than the database."""
     time_ms: int = 0
     """The broker's time at its last reply, and so no earlier than the time at which it stored any of these rows."""
     fenced: set[str] = field(default_factory=set)
@@ -176,8 +181,12 @@ def replace_source(group: str) -> Plain:
 
     Under the old id, shards remember the last shipment. A takeover would delete its rows instead of sending them again.
     """
-    sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
-    yield Statement(sql, [secrets.randbits(63), _source_row(group)])
+    sql = f"UPDATE tallymq_relay SET until_ms = (until_ms & {2**_DATABASE_BITS - 1}) + ? WHERE producer_group = ?"
+    yield Statement(sql, [_random_id(), _source_row(group)])
+
+
+def _random_id() -> int:
+    return secrets.randbits(63 - _DATABASE_BITS) << _DATABASE_BITS
 
 
 def note_unkept(dialect: str, group: str, broker_ms: int) -> Generator[Statement, Rows, bool]:
@@ -233,6 +242,8 @@ def _finish(
     if not (yield from _raise_token(last, token)):
         yield Statement("ROLLBACK")
         return 0
+    if published.token_min:
+        yield from lost_commits.note(dialect, last.group)
     named = yield from rows.named(published.names)
     numbers = [*published.numbers, *(row.number for row in named)]
     yield from rows.delete(dialect, numbers)
@@ -275,22 +286,26 @@ def _take(
 def _take_source(dialect: str, acquired: Round) -> Generator[Statement, Rows, Round]:
     name = _source_row(acquired.group)
     sql = "UPDATE tallymq_relay SET owner = ?, token = token + 1 WHERE producer_group = ?"
-    taken = yield from _take(
-        dialect, Statement(sql, [acquired.owner, name]), name, acquired.owner, secrets.randbits(63)
-    )
+    taken = yield from _take(dialect, Statement(sql, [acquired.owner, name]), name, acquired.owner, _random_id())
     assert taken is not None, "the update has no condition"
     return replace(acquired, token=taken[0], source=taken[1].to_bytes(8) + xxhash.xxh64_digest(name.encode()))
 
 
 def _with_own_id(dialect: str, held: Round) -> Generator[Statement, Rows, Round]:
-    """Tie the source's id to this database, once no waiting row can have been published under the former id."""
-    if held.unfenced:
-        return held
+    """Tie the source's id to this database, once no waiting row can have been published under the former id.
+
+    Also read which rows may be copies. A source that was tied to another database has come from a backup or a replica.
+    """
     database = xxhash.xxh32_digest(repr(tuple(filter(None, (yield from identify(dialect)).stamp))).encode())
+    former = held.source[4:8]
+    if any(former) and former != database:
+        yield from lost_commits.note(dialect, held.group)
+    held = replace(held, copies_until_ms=(yield from lost_commits.copies_until_ms(held.group)))
+    if held.unfenced or former == database:
+        return held
     source = held.source[:4] + database + held.source[8:]
-    if source != held.source:
-        sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
-        yield Statement(sql, [int.from_bytes(source[:8]), _source_row(held.group)])
+    sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
+    yield Statement(sql, [int.from_bytes(source[:8]), _source_row(held.group)])
     return replace(held, source=source)
 
 

@@ -474,6 +474,8 @@ class Shipper:
             return
         if error.name in SUPERSEDED:
             self.keeper.doubt()
+            # If the database still has this round's token, a shard's higher one shows that it has lost commits.
+            await self._fence(topic)
             return
         if isinstance(error, UnknownTopic) or error.name in RETRIED:
             for row in failed:

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from tallymq._base.records import queue_of_key
 from tallymq._db.steps import Plain, Rows, Statement
-from tallymq._outbox import leases, reading
+from tallymq._outbox import leases, lost_commits, reading
 from tallymq._outbox.leases import Published, Round
 from tallymq._outbox.rows import Row, names_of
 from tallymq._produce.batcher import Item, cut_frames
@@ -130,9 +130,12 @@ class Tenure:
         """Send the frames of one topic and shard in order, up to the first that fails."""
         items: dict[Item, Row] = {}
         unsent = self._engine.loop.create_future()
+        copies_until_ms = self.round.copies_until_ms
         for row, queue in part:
             item = Item(unsent, deadline)
-            item.outgoing, item.queue, item.queue_count = row.outgoing, queue, queues
+            item.outgoing = lost_commits.marked(row.outgoing, copies_until_ms) if copies_until_ms else row.outgoing
+            item.queue = queue
+            item.queue_count = queues
             items[item] = row
         for frame in cut_frames(list(items)):
             rows = [items[item] for item in frame]

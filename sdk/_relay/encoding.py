@@ -3,7 +3,7 @@
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 import msgspec
@@ -45,19 +45,33 @@ TOO_LARGE = Rejection(Error.BATCH_TOO_LARGE.name, f"The row has more than {RECOR
 
 
 def encode_rows(
-    table: str, rows: Sequence[tuple[object, Mapping[str, bytes] | None]], numbering: Numbering | None = None
+    table: str,
+    rows: Sequence[tuple[object, Mapping[str, bytes] | None]],
+    numbering: Numbering | None = None,
+    *,
+    may_be_restored: bool = False,
 ) -> list[Outgoing | Rejection]:
     """Encode the rows of a batch. Rows of a user's own table carry their id in the header `id`, as with Debezium.
 
-    Without `numbering`, the outbox ids are random.
+    Without `numbering`, the outbox ids are random. With `may_be_restored`, a message has the time of its row, so that
+    the outbox shipper can tell which may be copies. Other rows are new, whatever time zone their column has.
     """
     derived_ids: set[str] = set()
-    return [
-        TOO_LARGE
-        if values is None
-        else _encode(values, numbering.number_of(values) if numbering else "", derived_ids, with_id=table != MESSAGES)
-        for _id, values in rows
-    ]
+
+    def encode(values: Mapping[str, bytes]) -> Outgoing | Rejection:
+        number = numbering.number_of(values) if numbering else ""
+        result = _encode(values, number, derived_ids, with_id=table != MESSAGES)
+        return _dated(result, values) if may_be_restored and isinstance(result, Outgoing) else result
+
+    return [TOO_LARGE if values is None else encode(values) for _id, values in rows]
+
+
+def _dated(message: Outgoing, values: Mapping[str, bytes]) -> Outgoing:
+    """Return the message with the time of its row, if the row has one and the record has room."""
+    if (time := time_of(values.get("inserted_at", b"").decode(errors="replace"))) is None:
+        return message
+    record = message.record + Record(written_time_ms=int(time.timestamp() * 1000)).SerializeToString()
+    return replace(message, record=record) if len(record) <= RECORD_BYTES_MAX else message
 
 
 def _encode(values: Mapping[str, bytes], number: str, derived_ids: set[str], *, with_id: bool) -> Outgoing | Rejection:

@@ -58,6 +58,8 @@ class Intake:
         self._group = group
         self._wake = wake
         self._layout: TableLayout | None = None
+        self._may_be_restored = True
+        """From the start and from each error until no row waits, the table's rows may have come with a backup."""
         self._poll_s = POLL_S_MIN
         self._pacing = Pacing()
         self._wake_time = 0.0
@@ -87,8 +89,9 @@ class Intake:
             await asyncio.sleep(pause_s)
 
     def _failed(self, error: Exception) -> None:
-        # The table may have been altered.
+        # The table may have been altered or restored.
         self._layout = None
+        self._may_be_restored = True
         now = self._engine.loop.time()
         if self.is_up or now >= self._log_time:
             self._log_time = now + REPEAT_S
@@ -110,8 +113,9 @@ class Intake:
         holding = holding_topics(self._engine) | self._unresolved
         batch = await self._database.run_in_time(lambda _dialect: moving.read(layout, self._group, holding))
         if not batch.rows:
+            self._may_be_restored &= batch.waiting > 0
             return self._idle(batch, self._engine.loop.time() - started)
-        results = await self._without_unknown_topics(batch.encoded())
+        results = await self._without_unknown_topics(batch.encoded(may_be_restored=self._may_be_restored))
         topics = {each.topic for each in results if isinstance(each, Outgoing) and each.key}
         has_rejected = batch.has_rejected or any(isinstance(each, Rejection) for each in results)
         if missed := await self._may_hold_keys(topics - holding, has_rejected=has_rejected):

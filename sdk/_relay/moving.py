@@ -79,9 +79,10 @@ class Batch:
     """Whether the source table has rows in tallymq_rejected."""
     epochs: Sequence[Epoch] = ()
 
-    def encoded(self) -> list[Outgoing | Rejection]:
+    def encoded(self, *, may_be_restored: bool = False) -> list[Outgoing | Rejection]:
         """Return the message of each row, or why it has none."""
-        return encode_rows(self.layout.name, self.rows, self.layout.numbering(self.epochs))
+        numbering = self.layout.numbering(self.epochs)
+        return encode_rows(self.layout.name, self.rows, numbering, may_be_restored=may_be_restored)
 
 
 def probe(layout: TableLayout) -> Plain:

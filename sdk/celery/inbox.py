@@ -282,7 +282,7 @@ class _Delivery:
         """Return the outcome of the call, or of the earlier one that has committed."""
         adapter = adapter_of(db)
         task = self._task
-        self.cause.set(self._group, self._cause_id, repeat=self._repeat)
+        self.cause.set(self._group, self._cause_id, repeat=self._repeat, rerun_ms=self._place.rerun_time_ms)
         is_new_message = self._insert(db, self._place.inbox_id)
         is_new_task = self._insert(db, self._key)
         if not is_new_message:

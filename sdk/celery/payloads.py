@@ -58,15 +58,24 @@ class Place(NamedTuple):
     derived_id: str = ""
     repeat_fields: tuple[bool, int, bool] = NO_REPEAT
     first_copy_time_ms: int = 0
+    rerun_time_ms: int = 0
 
     @classmethod
     def of(cls, message: Message) -> Place:
         """Return a message's place."""
-        position = (message.topic, message.queue, message.offset)
-        times = (message.replay_epoch, message.visible_time.timestamp())
-        derived_id = message.original_outbox_id if message.is_derived else ""
-        repetition = (message.repeat[:], message.first_copy_time_ms)
-        return cls(message.id, message.inbox_id, *position, *times, derived_id, *repetition)
+        return cls(
+            id=message.id,
+            inbox_id=message.inbox_id,
+            topic=message.topic,
+            queue=message.queue,
+            offset=message.offset,
+            replay_epoch=message.replay_epoch,
+            visible_s=message.visible_time.timestamp(),
+            derived_id=message.original_outbox_id if message.is_derived else "",
+            repeat_fields=message.repeat[:],
+            first_copy_time_ms=message.first_copy_time_ms,
+            rerun_time_ms=message.rerun_time_ms,
+        )
 
     @property
     def repeat(self) -> Repeat:

@@ -117,3 +117,29 @@ def the_copy_of_a_skipped_message_is_not_applied_until_it_is_redriven(rig: Rig) 
     broker.admin.redrive_dead_letters(broker.group, broker.incoming, include_overtaken=True)
     rig.drain()
     rig.expect_handled("shipped", "paid")
+
+
+@scenario("repairs")
+def a_handler_that_runs_again_after_a_reset_does_not_bring_back_a_skipped_message(rig: Rig) -> None:
+    broker = rig.broker
+    rig.start()
+    broker.send("paid", key="order")
+    rig.drain(rig.forward)
+    rig.published()
+    broker.admin.create_group(broker.group, topic=broker.outgoing)
+    broker.admin.reset_group(broker.group, broker.outgoing, to="latest")
+    broker.send("shipped", key="order", topic=broker.outgoing)
+    for table in ("effect", "tallymq_inbox"):
+        rig.database.run(f"DELETE FROM {table}")
+    broker.admin.reset_group(broker.group, broker.incoming, to="earliest")
+    rig.drain(rig.forward)
+    rig.published()
+    rig.stop()
+
+    # The client now plays the next service, which has skipped the first copy.
+    rig.database.run("DELETE FROM effect")
+    rig.start(topic=broker.outgoing)
+    rig.drain(topic=broker.outgoing)
+    expect("the rows", rig.database.effects(), ["shipped"])
+    (letter,) = broker.admin.list_dead_letters(broker.group, broker.outgoing)
+    expect("the start of the copy's reason", letter.reason.partition(":")[0], SKIPPED_BEFORE)

@@ -11,7 +11,7 @@ Start with `in_flight`, which stores a group's unfinished messages, and then rea
 - Moving a group: `reset` on a queue, `reset_log` in the metadata shard, `starting` where another group stands, and
   `failover` between mirrored sites.
 - For inboxes: `replay_epoch` makes one apply a message again, and `unhandled` lists the offsets that have no row.
-  `skip_horizon` makes one refuse such a message if it returns.
+  `skip_horizon` makes one refuse such a message if it returns. `reruns` marks what a reset delivers again.
 
 A *cursor* is one group's state on one queue. A set of offsets, such as `outstanding`, is an integer whose bit n stands
 for `first_offset` + n (`model.bits`). `draft.grew` wakes the consumers that wait for a queue.

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import failover, growth, key_lock, offsets, provisional, skip_horizon, unhandled
+from tallymq.txn.consumption import failover, growth, key_lock, offsets, provisional, reruns, skip_horizon, unhandled
 from tallymq.txn.consumption.group import on_topic, present
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import (
@@ -187,6 +187,8 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
     cursor, found = _lease_in_turn(draft, command, cursor_id, cursor, queue, template, budget)
     if cursor.epochs or cursor.bounded_epochs:
         found = list(by_epoch(cursor, found))
+    if cursor.reruns:
+        found = [reruns.mark(cursor, span) for span in found]
     if found and queue.ordered_by_key:
         found = list(failover.mark_inherited(draft, queue, found))
         if horizon_ms := growth.skip_horizon_ms(draft, cursor_id, cursor, queue):

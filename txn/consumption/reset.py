@@ -16,6 +16,7 @@ from tallymq.txn.consumption import (
     key_lock,
     provisional,
     removal,
+    reruns,
     skip_horizon,
     unhandled,
 )
@@ -96,6 +97,7 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
         lease_at_reset=token,
         clearing_from=clearing_from,
         unhandled=unhandled.after_reset(old.unhandled, watermark, offset),
+        reruns=reruns.after_reset(draft, old, offset),
     )
     _clear(draft, cursor_id, cursor, max(command.limit, 1))
     growth.wake_descendants(draft, cursor_id, cursor, queue, from_offset=0)

@@ -45,7 +45,7 @@ def under_filter(cursor: CursorState, group: GroupState) -> CursorState:
     current = filter_id(group, cursor.topic)
     if cursor.filter_id == current:
         return cursor
-    return replace(cursor, filter_id=current, unhandled=added((), [(0, cursor.next_offset)]))
+    return replace(cursor, filter_id=current, unhandled=added((), [(0, cursor.next_offset)]), reruns=())
 
 
 def contains(ranges: Ranges, offset: int) -> bool:

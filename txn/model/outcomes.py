@@ -195,6 +195,8 @@ class LeasedSpan(Struct, frozen=True):
     skip_horizon_ms: int = 0
     epoch_ms: int = 0
     """The cluster's epoch, if there is a skip horizon."""
+    is_rerun: bool = False
+    """See `consumption.reruns`."""
 
 
 class Leased(Struct, frozen=True):

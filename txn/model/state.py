@@ -573,6 +573,8 @@ class CursorState(Struct, frozen=True):
 
     It derives from `unhandled` and `skipped`, so a command may only pass it on.
     """
+    reruns: tuple[tuple[int, int], ...] = ()
+    """See `consumption.reruns`. These ranges derive from `unhandled` too."""
 
 
 class KeptEpochs(Struct, frozen=True):

@@ -14492,15 +14492,18 @@ func (x *RefusedName) GetTimeMs() int64 {
 	return 0
 }
 
-// A group whose consumers of one topic have their inboxes in different databases.
+// A group whose consumers of one topic have their inboxes in different databases, or wait because their inbox knows of
+// a change of the group's filter that the cluster lacks.
 type DatabaseConflict struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the consumer group. [name, 1 to 255 bytes]
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// Name of the topic. [name, 1 to 255 bytes]
 	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	// Sentences that name the databases, and say whose consumers wait. [text, 0 to 4,096 bytes]
-	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	// Sentences that name the databases or the filter, and say whose consumers wait. [text, 0 to 8,192 bytes]
+	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	// True: the conflict is about the filter.
+	IsFilterLost  bool `protobuf:"varint,4,opt,name=is_filter_lost,json=isFilterLost,proto3" json:"is_filter_lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -14554,6 +14557,13 @@ func (x *DatabaseConflict) GetMessage() string {
 		return x.Message
 	}
 	return ""
+}
+
+func (x *DatabaseConflict) GetIsFilterLost() bool {
+	if x != nil {
+		return x.IsFilterLost
+	}
+	return false
 }
 
 // A topic with unfinished messages of a group whose consumers all read other topics.
@@ -22014,11 +22024,12 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1b\n" +
 	"\tclient_id\x18\x03 \x01(\tR\bclientId\x12\x14\n" +
 	"\x05error\x18\x04 \x01(\tR\x05error\x12\x17\n" +
-	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\"X\n" +
+	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\"~\n" +
 	"\x10DatabaseConflict\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"Z\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\x12$\n" +
+	"\x0eis_filter_lost\x18\x04 \x01(\bR\fisFilterLost\"Z\n" +
 	"\vUnreadTopic\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1f\n" +

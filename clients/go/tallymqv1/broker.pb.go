@@ -1380,10 +1380,11 @@ type ClaimGroupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	ConsumerGroup string                 `protobuf:"bytes,2,opt,name=consumer_group,json=consumerGroup,proto3" json:"consumer_group,omitempty"`
-	Database      *InboxDatabase         `protobuf:"bytes,3,opt,name=database,proto3" json:"database,omitempty"`               // As the consumer last found it.
-	IsFresh       bool                   `protobuf:"varint,4,opt,name=is_fresh,json=isFresh,proto3" json:"is_fresh,omitempty"` // The consumer has found `database`, as a primary, since it got `token`.
-	Token         []byte                 `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`                     // From the last reply; empty in a consumer's first call.
-	WaitMs        uint32                 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`    // How long to wait for a change. Up to 60,000; default: do not wait.
+	Database      *InboxDatabase         `protobuf:"bytes,3,opt,name=database,proto3" json:"database,omitempty"`                       // As the consumer last found it.
+	IsFresh       bool                   `protobuf:"varint,4,opt,name=is_fresh,json=isFresh,proto3" json:"is_fresh,omitempty"`         // The consumer has found `database`, as a primary, since it got `token`.
+	Token         []byte                 `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`                             // From the last reply; empty in a consumer's first call.
+	WaitMs        uint32                 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`            // How long to wait for a change. Up to 60,000; default: do not wait.
+	FilterMark    string                 `protobuf:"bytes,7,opt,name=filter_mark,json=filterMark,proto3" json:"filter_mark,omitempty"` // As in ReceiveRequest.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1458,6 +1459,13 @@ func (x *ClaimGroupRequest) GetWaitMs() uint32 {
 		return x.WaitMs
 	}
 	return 0
+}
+
+func (x *ClaimGroupRequest) GetFilterMark() string {
+	if x != nil {
+		return x.FilterMark
+	}
+	return ""
 }
 
 type InboxDatabase struct {
@@ -1603,6 +1611,8 @@ type ClaimGroupReply struct {
 	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`                                   // For the log and for health. It may be set without `must_wait`.
 	IdentifyAgain bool                   `protobuf:"varint,3,opt,name=identify_again,json=identifyAgain,proto3" json:"identify_again,omitempty"` // Ask the database who it is before the next call.
 	Token         []byte                 `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`                                       // Opaque.
+	FilterMark    string                 `protobuf:"bytes,5,opt,name=filter_mark,json=filterMark,proto3" json:"filter_mark,omitempty"`           // 19 digits for an operator's last change of the group's filter. Keep the highest.
+	IsFilterLost  bool                   `protobuf:"varint,6,opt,name=is_filter_lost,json=isFilterLost,proto3" json:"is_filter_lost,omitempty"`  // `problem` is about a change of the filter that the cluster lacks.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1665,6 +1675,20 @@ func (x *ClaimGroupReply) GetToken() []byte {
 	return nil
 }
 
+func (x *ClaimGroupReply) GetFilterMark() string {
+	if x != nil {
+		return x.FilterMark
+	}
+	return ""
+}
+
+func (x *ClaimGroupReply) GetIsFilterLost() bool {
+	if x != nil {
+		return x.IsFilterLost
+	}
+	return false
+}
+
 type ReceiveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -1684,7 +1708,10 @@ type ReceiveRequest struct {
 	ManualAttempts bool `protobuf:"varint,13,opt,name=manual_attempts,json=manualAttempts,proto3" json:"manual_attempts,omitempty"`
 	// On a key-ordered topic: up to 1,000 messages of one key, in order; default 1. Handle them in that order. If one
 	// fails, Ack those before it, then Nack it and drop those after it.
-	MaxPerKey     uint32 `protobuf:"varint,14,opt,name=max_per_key,json=maxPerKey,proto3" json:"max_per_key,omitempty"`
+	MaxPerKey uint32 `protobuf:"varint,14,opt,name=max_per_key,json=maxPerKey,proto3" json:"max_per_key,omitempty"`
+	// Optional: the highest ClaimGroupReply.filter_mark in the consumer's inbox, or "unread" until it has read that. If
+	// the cluster may have lost that change of the filter, the call fails with FILTER_CHANGED.
+	FilterMark    string `protobuf:"bytes,15,opt,name=filter_mark,json=filterMark,proto3" json:"filter_mark,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1803,6 +1830,13 @@ func (x *ReceiveRequest) GetMaxPerKey() uint32 {
 	return 0
 }
 
+func (x *ReceiveRequest) GetFilterMark() string {
+	if x != nil {
+		return x.FilterMark
+	}
+	return ""
+}
+
 type ReceiveReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Messages      []*ReceivedMessage     `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"` // Empty if the wait ended.
@@ -1868,7 +1902,7 @@ type ReceivedMessage struct {
 	ReplayEpoch     int64                  `protobuf:"varint,17,opt,name=replay_epoch,json=replayEpoch,proto3" json:"replay_epoch,omitempty"`    // Not 0 if an operator has reset the group to apply the message again.
 	InboxId         string                 `protobuf:"bytes,18,opt,name=inbox_id,json=inboxId,proto3" json:"inbox_id,omitempty"`                 // The key of the inbox row: `id`, unless there is a replay epoch.
 	Priority        uint32                 `protobuf:"varint,19,opt,name=priority,proto3" json:"priority,omitempty"`
-	FirstCopyTimeMs int64                  `protobuf:"varint,20,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"` // Not 0 if a repair or a resend has sent it again: the time of a first copy.
+	FirstCopyTimeMs int64                  `protobuf:"varint,20,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"` // Not 0 if it is or may be a copy, as after a repair: the time of a first copy.
 	Suspect         bool                   `protobuf:"varint,21,opt,name=suspect,proto3" json:"suspect,omitempty"`                                            // An earlier lease of this message ran out.
 	// For `derived_from` in the messages that the handler publishes. Opaque, and needs no escaping in JSON. Empty from
 	// Read.
@@ -2703,14 +2737,16 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\vcompression\x18\a \x01(\tR\vcompression\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd1\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf2\x01\n" +
 	"\x11ClaimGroupRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12%\n" +
 	"\x0econsumer_group\x18\x02 \x01(\tR\rconsumerGroup\x125\n" +
 	"\bdatabase\x18\x03 \x01(\v2\x19.tallymq.v1.InboxDatabaseR\bdatabase\x12\x19\n" +
 	"\bis_fresh\x18\x04 \x01(\bR\aisFresh\x12\x14\n" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12\x17\n" +
-	"\await_ms\x18\x06 \x01(\rR\x06waitMs\"\xa1\x01\n" +
+	"\await_ms\x18\x06 \x01(\rR\x06waitMs\x12\x1f\n" +
+	"\vfilter_mark\x18\a \x01(\tR\n" +
+	"filterMark\"\xa1\x01\n" +
 	"\rInboxDatabase\x12\x18\n" +
 	"\adialect\x18\x01 \x01(\tR\adialect\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
@@ -2721,12 +2757,15 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x03row\x18\x01 \x01(\tR\x03row\x12\"\n" +
 	"\rfirst_time_ms\x18\x02 \x01(\x03R\vfirstTimeMs\x12 \n" +
 	"\flast_time_ms\x18\x03 \x01(\x03R\n" +
-	"lastTimeMs\"\x85\x01\n" +
+	"lastTimeMs\"\xcc\x01\n" +
 	"\x0fClaimGroupReply\x12\x1b\n" +
 	"\tmust_wait\x18\x01 \x01(\bR\bmustWait\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x12%\n" +
 	"\x0eidentify_again\x18\x03 \x01(\bR\ridentifyAgain\x12\x14\n" +
-	"\x05token\x18\x04 \x01(\fR\x05token\"\x8e\x03\n" +
+	"\x05token\x18\x04 \x01(\fR\x05token\x12\x1f\n" +
+	"\vfilter_mark\x18\x05 \x01(\tR\n" +
+	"filterMark\x12$\n" +
+	"\x0eis_filter_lost\x18\x06 \x01(\bR\fisFilterLost\"\xaf\x03\n" +
 	"\x0eReceiveRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12%\n" +
 	"\x0econsumer_group\x18\x02 \x01(\tR\rconsumerGroup\x12!\n" +
@@ -2741,7 +2780,9 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"decompress\x18\v \x01(\bR\n" +
 	"decompress\x12'\n" +
 	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\x12\x1e\n" +
-	"\vmax_per_key\x18\x0e \x01(\rR\tmaxPerKeyJ\x04\b\f\x10\r\"G\n" +
+	"\vmax_per_key\x18\x0e \x01(\rR\tmaxPerKey\x12\x1f\n" +
+	"\vfilter_mark\x18\x0f \x01(\tR\n" +
+	"filterMarkJ\x04\b\f\x10\r\"G\n" +
 	"\fReceiveReply\x127\n" +
 	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xe7\b\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +

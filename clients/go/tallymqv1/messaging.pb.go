@@ -234,11 +234,16 @@ type Record struct {
 	DatabaseServer uint64 `protobuf:"fixed64,11,opt,name=database_server,json=databaseServer,proto3" json:"database_server,omitempty"`
 	// Tells that server from a copy of its disk; 0 = not set. The broker ignores it. [hash, 0 to 2^64 - 1]
 	DatabaseInstance uint64 `protobuf:"fixed64,12,opt,name=database_instance,json=databaseInstance,proto3" json:"database_instance,omitempty"`
-	// If an outbox shipper sends the record again, about when its first copy became visible; 0 = not set. The broker
-	// only passes it on. [Unix ms, -2^63 to 2^63 - 1]
+	// If the record is or may be a copy, about the earliest time at which its first copy became visible; 0 = not set. The
+	// broker only passes it on. [Unix ms, -2^63 to 2^63 - 1]
 	FirstCopyTimeMs int64 `protobuf:"varint,13,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"`
 	// An operator has asked for this copy, so no skip horizon applies to it. The broker only passes it on.
-	ResentByHand  bool `protobuf:"varint,14,opt,name=resent_by_hand,json=resentByHand,proto3" json:"resent_by_hand,omitempty"`
+	ResentByHand bool `protobuf:"varint,14,opt,name=resent_by_hand,json=resentByHand,proto3" json:"resent_by_hand,omitempty"`
+	// An outbox shipper has sent this copy because a cluster may have lost the first. The broker only passes it on.
+	MayBeLost bool `protobuf:"varint,15,opt,name=may_be_lost,json=mayBeLost,proto3" json:"may_be_lost,omitempty"`
+	// When a relay's source row was written, if it may have come with a backup; 0 = not set. Only the outbox shipper
+	// reads it. [Unix ms, -2^63 to 2^63 - 1]
+	WrittenTimeMs int64 `protobuf:"varint,16,opt,name=written_time_ms,json=writtenTimeMs,proto3" json:"written_time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -369,6 +374,20 @@ func (x *Record) GetResentByHand() bool {
 		return x.ResentByHand
 	}
 	return false
+}
+
+func (x *Record) GetMayBeLost() bool {
+	if x != nil {
+		return x.MayBeLost
+	}
+	return false
+}
+
+func (x *Record) GetWrittenTimeMs() int64 {
+	if x != nil {
+		return x.WrittenTimeMs
+	}
+	return 0
 }
 
 // One header of a record.
@@ -3564,7 +3583,9 @@ type SubscribeStart struct {
 	HeartbeatMs uint32 `protobuf:"varint,15,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	// The work that this consumer does, the same on all its streams. A consumer that sets it must read
 	// SubscribeReply.handler_conflict. A consumer without it is compared with no other.
-	Handler       *Handler `protobuf:"bytes,14,opt,name=handler,proto3" json:"handler,omitempty"`
+	Handler *Handler `protobuf:"bytes,14,opt,name=handler,proto3" json:"handler,omitempty"`
+	// As ReceiveRequest.filter_mark in broker.proto. Replace the stream when the mark changes. [text, 0 to 19 bytes]
+	FilterMark    string `protobuf:"bytes,16,opt,name=filter_mark,json=filterMark,proto3" json:"filter_mark,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3702,6 +3723,13 @@ func (x *SubscribeStart) GetHandler() *Handler {
 		return x.Handler
 	}
 	return nil
+}
+
+func (x *SubscribeStart) GetFilterMark() string {
+	if x != nil {
+		return x.FilterMark
+	}
+	return ""
 }
 
 // Identifies the work that a consumer does. A group gives each message to only one of its consumers, so the broker
@@ -4140,9 +4168,11 @@ type Delivery struct {
 	// inbox stores it, and refuses such a message if it returns. [Unix ms, 0 to 2^63 - 1]
 	SkipHorizonTimeMs int64 `protobuf:"varint,24,opt,name=skip_horizon_time_ms,json=skipHorizonTimeMs,proto3" json:"skip_horizon_time_ms,omitempty"`
 	// Names the cluster and the epoch in which that horizon has risen; 0 if it was before the last restore or recovery.
-	// This source's horizons may span lost messages, so they do not apply to what an outbox shipper sends again.
+	// This source's horizons may span lost messages, so they do not apply to a record with `may_be_lost`.
 	// [hash, 0 to 9,999]
 	SkipHorizonSource uint32 `protobuf:"varint,25,opt,name=skip_horizon_source,json=skipHorizonSource,proto3" json:"skip_horizon_source,omitempty"`
+	// Whether the group has had these messages before a reset. What their handlers publish may then be copies.
+	IsRerun bool `protobuf:"varint,26,opt,name=is_rerun,json=isRerun,proto3" json:"is_rerun,omitempty"`
 	// The cluster that a mirror copied these messages from, with their ids; empty if they were published here. No
 	// producer can set it. [name, 0 to 63 bytes]
 	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`
@@ -4353,6 +4383,13 @@ func (x *Delivery) GetSkipHorizonSource() uint32 {
 		return x.SkipHorizonSource
 	}
 	return 0
+}
+
+func (x *Delivery) GetIsRerun() bool {
+	if x != nil {
+		return x.IsRerun
+	}
+	return false
 }
 
 func (x *Delivery) GetOrigin() string {
@@ -5897,7 +5934,7 @@ var File_tallymq_proto_messaging_proto protoreflect.FileDescriptor
 const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\n" +
 	"\x1dtallymq/proto/messaging.proto\x12\n" +
-	"tallymq.v1\"\xe1\x03\n" +
+	"tallymq.v1\"\xa9\x04\n" +
 	"\x06Record\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x12\n" +
@@ -5915,7 +5952,9 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x0fdatabase_server\x18\v \x01(\x06R\x0edatabaseServer\x12+\n" +
 	"\x11database_instance\x18\f \x01(\x06R\x10databaseInstance\x12+\n" +
 	"\x12first_copy_time_ms\x18\r \x01(\x03R\x0ffirstCopyTimeMs\x12$\n" +
-	"\x0eresent_by_hand\x18\x0e \x01(\bR\fresentByHand\"2\n" +
+	"\x0eresent_by_hand\x18\x0e \x01(\bR\fresentByHand\x12\x1e\n" +
+	"\vmay_be_lost\x18\x0f \x01(\bR\tmayBeLost\x12&\n" +
+	"\x0fwritten_time_ms\x18\x10 \x01(\x03R\rwrittenTimeMs\"2\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\";\n" +
@@ -6127,7 +6166,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x14negative_acknowledge\x18\x05 \x01(\v2&.tallymq.v1.NegativeAcknowledgeRequestH\x00R\x13negativeAcknowledge\x123\n" +
 	"\x06extend\x18\x06 \x01(\v2\x19.tallymq.v1.ExtendRequestH\x00R\x06extend\x126\n" +
 	"\arelease\x18\a \x01(\v2\x1a.tallymq.v1.ReleaseRequestH\x00R\areleaseB\t\n" +
-	"\arequest\"\xc2\x04\n" +
+	"\arequest\"\xe3\x04\n" +
 	"\x0eSubscribeStart\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1a\n" +
@@ -6144,7 +6183,9 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x17accepts_more_deliveries\x18\f \x01(\bR\x15acceptsMoreDeliveries\x12.\n" +
 	"\x13accepts_open_leases\x18\r \x01(\bR\x11acceptsOpenLeases\x12!\n" +
 	"\fheartbeat_ms\x18\x0f \x01(\rR\vheartbeatMs\x12-\n" +
-	"\ahandler\x18\x0e \x01(\v2\x13.tallymq.v1.HandlerR\ahandler\">\n" +
+	"\ahandler\x18\x0e \x01(\v2\x13.tallymq.v1.HandlerR\ahandler\x12\x1f\n" +
+	"\vfilter_mark\x18\x10 \x01(\tR\n" +
+	"filterMark\">\n" +
 	"\aHandler\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vcode_digest\x18\x02 \x01(\tR\n" +
@@ -6172,7 +6213,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"openLeases\x12\x1c\n" +
 	"\theartbeat\x18\b \x01(\bR\theartbeat\x12F\n" +
 	"\x10handler_conflict\x18\a \x01(\v2\x1b.tallymq.v1.HandlerConflictR\x0fhandlerConflictB\a\n" +
-	"\x05reply\"\xe0\x06\n" +
+	"\x05reply\"\xfb\x06\n" +
 	"\bDelivery\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12!\n" +
@@ -6201,7 +6242,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\flast_attempt\x18\x16 \x01(\bR\vlastAttempt\x12*\n" +
 	"\x11inherited_time_ms\x18\x17 \x01(\x03R\x0finheritedTimeMs\x12/\n" +
 	"\x14skip_horizon_time_ms\x18\x18 \x01(\x03R\x11skipHorizonTimeMs\x12.\n" +
-	"\x13skip_horizon_source\x18\x19 \x01(\rR\x11skipHorizonSource\x12\x17\n" +
+	"\x13skip_horizon_source\x18\x19 \x01(\rR\x11skipHorizonSource\x12\x19\n" +
+	"\bis_rerun\x18\x1a \x01(\bR\aisRerun\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\"\xb8\x03\n" +
 	"\fFetchRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +

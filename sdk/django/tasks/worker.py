@@ -103,7 +103,8 @@ class Runner:
             with running(record) as attempt:
                 # A handler that runs again enqueues the same task under a new id.
                 origin = message.original_outbox_id if message.is_derived else record.id
-                record = self._run(attempt, Cause(self._backend.group, origin, repeat=message.repeat))
+                cause = Cause(self._backend.group, origin, repeat=message.repeat, rerun_ms=message.rerun_time_ms)
+                record = self._run(attempt, cause)
         except BaseException as error:
             if attempt.is_interrupted or isinstance(error, NotReady):
                 raise

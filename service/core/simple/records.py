@@ -23,6 +23,7 @@ from tallymq.proto.headers import (
     may_be_lost,
     outbox_id,
     repair_time_ms,
+    rerun_time_ms,
     returning_time_ms,
 )
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
@@ -194,6 +195,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             repair_ms = repair_time_ms(topic, record) if first_copy_ms else 0
         if epoch and is_reapplied(epoch, delivered.visible_time_ms, is_redriven=delivered.redrive is not None):
             repair_ms = repair_ms or delivered.visible_time_ms
+        rerun_ms = rerun_time_ms(delivered, record) if delivered.redrive is None else 0
         yield Received(
             **asdict(stored),
             receipt=tokens.receipt(group, topic, delivered.queue, delivered.lease, offset) if group else "",
@@ -219,7 +221,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             returning_time_ms=returning_time_ms(delivered, record, first_copy_ms) if may_return else 0,
             skip_horizon_source=delivered.skip_horizon_source,
             may_be_lost=may_be_lost(delivered, record),
-            cause=cause_text(group, sent_id or identifier, repair_ms) if group else "",
+            cause=cause_text(group, sent_id or identifier, repair_ms, rerun_ms) if group else "",
             derived_hash=_derived_hash(topic, record) if second_id else "",
         )
 

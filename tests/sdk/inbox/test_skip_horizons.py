@@ -37,6 +37,15 @@ class Upstream:
         self._receiver.admin.reset_group(self._name, self._name, to="earliest", reapply=True)
         self._run()
 
+    def lose_commits_and_reset(self):
+        self._receiver.execute("DELETE FROM tallymq_inbox WHERE consumer_group = ?", self._name)
+        self._receiver.admin.reset_group(self._name, self._name, to="earliest", include_overtaken=True)
+        self._run()
+
+    def skip(self, number):
+        self._receiver.tally.publish(self._name, number, key="k")
+        self._receiver.admin.reset_group(self._name, self._name, to="latest")
+
     def _run(self):
         receiver = self._receiver
         with Tally(receiver.url, service=self._name, database=receiver.inbox, inbox=receiver.inbox) as tally:
@@ -112,6 +121,30 @@ def test_the_copy_of_a_message_that_was_passed_over_becomes_a_dead_letter(receiv
 
     assert receiver.effects() == [SHIPPED]
     assert reasons(receiver) == [headers.SKIPPED_BEFORE]
+
+
+@on_both
+def test_so_does_the_copy_from_a_handler_that_runs_again_after_a_plain_reset(receiver, upstream):
+    upstream.send(PAID)
+    purge(receiver)
+    upstream.send(SHIPPED)
+
+    upstream.lose_commits_and_reset()
+    receiver.consume()
+
+    assert receiver.effects() == [SHIPPED]
+    assert reasons(receiver) == [headers.SKIPPED_BEFORE]
+
+
+def test_a_handler_that_first_runs_after_a_reset_publishes_no_copy(receiver, upstream):
+    upstream.skip(PAID)
+    receiver.tally.publish(receiver.name, DELIVERED, key="other")
+    reset_to_the_end(receiver)
+
+    upstream.lose_commits_and_reset()
+    receiver.consume()
+
+    assert receiver.effects() == [PAID]
 
 
 def test_a_redrive_takes_such_a_copy_only_on_request(receiver, upstream):

@@ -1,0 +1,57 @@
+"""Marks the outbox rows that may have been shipped already, by commits that their database has lost.
+
+A restore or a failover brings such rows back. An inbox skips a copy that it has applied. But if the group has passed
+over the first copy, or has pruned its row, only the time of that first copy can stop the second.
+
+A database may have lost commits if its server has changed, or if a shard knows a higher fencing token than it does.
+A row in `tallymq_relay` then records the time until which waiting rows count as possible copies.
+"""
+
+# ruff: noqa: S608 - the SQL holds only constants and "?"
+
+from collections.abc import Generator
+from dataclasses import replace
+
+import xxhash
+
+from tallymq._base.records import RECORD_BYTES_MAX, Outgoing
+from tallymq._db.steps import Plain, Rows, Statement, number
+from tallymq.databases import schema
+from tallymq.proto.messaging_pb2 import Record
+
+YOUNG_MS = 10_000
+"""A younger row is no copy that matters: a skip and a restore take longer."""
+
+
+def note(dialect: str, group: str) -> Plain:
+    """Record that the database may have lost commits. The caller has the group's source row locked."""
+    yield Statement("DELETE FROM tallymq_relay WHERE producer_group = ?", [_row(group)])
+    values = f"?, 'copies', 0, {schema.CLOCK_MS[dialect]} - {YOUNG_MS}"
+    sql = f"INSERT INTO tallymq_relay (producer_group, owner, token, until_ms) VALUES ({values})"
+    yield Statement(sql, [_row(group)])
+
+
+def copies_until_ms(group: str) -> Generator[Statement, Rows, int]:
+    """Return the time until which rows may be copies, or 0."""
+    found = yield Statement("SELECT until_ms FROM tallymq_relay WHERE producer_group = ?", [_row(group)])
+    return number(found.rows[0][0]) if found.rows else 0
+
+
+def marked(message: Outgoing, until_ms: int) -> Outgoing:
+    """Return a message, with the earliest time of a first copy if it was written by `until_ms`."""
+    record = Record.FromString(message.record)
+    written_ms = record.written_time_ms or record.born_time_ms
+    if record.first_copy_time_ms or not 0 < written_ms <= until_ms:
+        return message
+    return as_copy(message, record, written_ms)
+
+
+def as_copy(message: Outgoing, record: Record, sent_ms: int) -> Outgoing:
+    """Return a message with the time of its first copy, if it has room. `record` is its parsed record."""
+    record.first_copy_time_ms = record.first_copy_time_ms or max(sent_ms, message.delivery_time_ms)
+    encoded = record.SerializeToString()
+    return replace(message, record=encoded) if len(encoded) <= RECORD_BYTES_MAX else message
+
+
+def _row(group: str) -> str:
+    return f"copies {xxhash.xxh128_hexdigest(group.encode())}"
