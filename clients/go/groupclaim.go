@@ -21,7 +21,8 @@ const (
 	refusedClaimPause = 30 * time.Second
 )
 
-// groupClaim keeps a consumer from receiving while its group runs on another database, as a staging copy's would.
+// groupClaim keeps a consumer from receiving while its group runs on another database, as a staging copy's would, or
+// while the cluster lacks a change of the group's filter.
 //
 // The broker decides, and the consumer keeps a ClaimGroup call open to hear of it. Only a reply makes a consumer wait.
 // So a consumer begins if the broker cannot answer, but lets the call be repeated before it handles its first message.
@@ -29,6 +30,7 @@ const (
 type groupClaim struct {
 	db    *database
 	place tables.Inbox
+	mark  filterMark
 	// reply is nil until the first call has ended.
 	reply   atomic.Pointer[pb.ClaimGroupReply]
 	changed chan struct{}
@@ -38,8 +40,8 @@ type groupClaim struct {
 
 	// found is the result of the last successful look at the database.
 	found atomic.Pointer[sighting]
-	// looked is closed when the latest look has ended. Only run uses it.
-	looked chan struct{}
+	// Only run uses these.
+	looking, exchanging errand
 }
 
 // sighting is a database that was a primary after a certain time.
@@ -51,11 +53,20 @@ type sighting struct {
 // newGroupClaim needs a database that has been opened.
 func newGroupClaim(db *database, place tables.Inbox) *groupClaim {
 	c := &groupClaim{db: db, place: place, changed: make(chan struct{}, 1), answered: make(chan struct{})}
+	c.mark = filterMark{db: db, place: place}
 	c.found.Store(&sighting{database: db.describe(*db.home.Load())})
 	return c
 }
 
-// mustWait reports whether the group runs on another database. The claim of a consumer without a store is nil.
+// filterMark returns what a subscription states. The claim of a consumer without a store is nil.
+func (c *groupClaim) filterMark() string {
+	if c == nil {
+		return ""
+	}
+	return c.mark.value()
+}
+
+// mustWait reports whether the group runs on another database, or lacks its filter.
 func (c *groupClaim) mustWait() bool {
 	return c != nil && c.reply.Load().GetMustWait()
 }
@@ -75,16 +86,17 @@ func (c *groupClaim) catchUp(ctx context.Context) {
 }
 
 // whileAllowed claims the group until ctx ends. Whenever the consumer may receive, it calls receive, with a context
-// that ends when the consumer must wait.
+// that ends when the consumer must wait, or has another filter mark: a stream to a gateway can outlast a restore.
 func (c *groupClaim) whileAllowed(ctx context.Context, receive func(context.Context)) {
 	var group sync.WaitGroup
 	defer group.Wait()
 	group.Go(func() { c.run(ctx) })
 	for c.await(ctx, func() bool { return c.reply.Load() != nil && !c.mustWait() }) {
 		allowed, end := context.WithCancel(ctx)
+		mark := c.filterMark()
 		var receiving sync.WaitGroup
 		receiving.Go(func() { receive(allowed) })
-		c.await(ctx, c.mustWait)
+		c.await(ctx, func() bool { return c.mustWait() || c.filterMark() != mark })
 		end()
 		receiving.Wait()
 	}
@@ -108,18 +120,23 @@ func (c *groupClaim) run(ctx context.Context) {
 	var tokenTime time.Time
 	for failures := 0; ctx.Err() == nil; {
 		if last.IdentifyAgain && failures == 0 {
-			c.look(ctx)
+			c.looking.run(ctx, c.look)
+		}
+		if c.mark.isDue() {
+			c.exchanging.run(ctx, c.mark.exchange)
 		}
 		found := c.found.Load()
 		request.Database = found.database
 		request.IsFresh = found.after.After(tokenTime)
 		request.Token = last.Token
+		request.FilterMark = c.mark.value()
 		reply, err := c.call(ctx, request, failures)
 		if err == nil {
 			if !slices.Equal(reply.Token, last.Token) {
 				tokenTime = time.Now()
 			}
 			c.logChange(last, reply)
+			c.mark.learn(reply.FilterMark)
 			last = reply
 		}
 		c.reply.Store(last)
@@ -161,25 +178,36 @@ func (c *groupClaim) logChange(last, reply *pb.ClaimGroupReply) {
 	if reply.Problem != "" && reply.Problem != last.Problem {
 		log.Error("tallymq: " + reply.Problem)
 	} else if last.MustWait && !reply.MustWait {
-		log.Info("tallymq: a group no longer waits for another database")
+		log.Info("tallymq: a group no longer waits")
 	}
 }
 
-// look identifies the database, unless the last look still runs. It waits at most lookWait, and the look goes on.
+// look identifies the database.
 func (c *groupClaim) look(ctx context.Context) {
-	if c.looked == nil || isClosed(c.looked) {
-		looked := make(chan struct{})
-		c.looked = looked
+	began := time.Now()
+	if found := c.db.identify(ctx); found != nil {
+		c.found.Store(&sighting{found, began})
+	}
+}
+
+// errand is work in the database, of which one call runs at a time.
+type errand struct {
+	// ended is closed when the latest call has ended.
+	ended chan struct{}
+}
+
+// run begins the work, unless its last call still runs. It waits at most lookWait, and the work goes on.
+func (e *errand) run(ctx context.Context, work func(context.Context)) {
+	if e.ended == nil || isClosed(e.ended) {
+		ended := make(chan struct{})
+		e.ended = ended
 		go func() {
-			defer close(looked)
-			began := time.Now()
-			if found := c.db.identify(ctx); found != nil {
-				c.found.Store(&sighting{found, began})
-			}
+			defer close(ended)
+			work(ctx)
 		}()
 	}
 	select {
-	case <-c.looked:
+	case <-e.ended:
 	case <-time.After(lookWait):
 	case <-ctx.Done():
 	}
@@ -189,6 +217,8 @@ func (c *groupClaim) look(ctx context.Context) {
 func (c *groupClaim) problem() string {
 	name := fmt.Sprintf("the group %s on the topic %s", c.place.Group, c.place.Topic)
 	switch reply := c.reply.Load(); {
+	case reply.GetIsFilterLost():
+		return name + " waits, because the cluster has lost a change of its filter; the log names the command"
 	case reply.GetMustWait():
 		return name + " waits, because it runs on another database; the log names both databases"
 	case reply.GetProblem() != "":

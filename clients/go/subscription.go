@@ -128,7 +128,7 @@ func (k *consumer) grant(ctx context.Context, stream pb.Messaging_SubscribeClien
 	_ = stream.Send(&pb.SubscribeRequest{Request: &pb.SubscribeRequest_Start{Start: &pb.SubscribeStart{
 		ConsumerGroup: k.options.Group, Topic: k.topic, Consumer: k.id, LeaseMs: uint32(k.options.Lease.Milliseconds()),
 		RefundExpired: true, AcceptsMoreDeliveries: true, AcceptsOpenLeases: true,
-		Handler: &pb.Handler{Name: k.options.Name},
+		Handler: &pb.Handler{Name: k.options.Name}, FilterMark: k.claim.filterMark(),
 	}}})
 	for {
 		if credit := k.nextGrant(s); credit != nil {

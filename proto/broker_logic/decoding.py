@@ -133,6 +133,7 @@ def options_of(request: messaging_pb2.SubscribeStart | messaging_pb2.FetchReques
         refund_expired=request.refund_expired,
         start_at_ms=start_time_ms(request.start_at, request.start_at_time_ms),
         filter=filter_of(request.tags, request.where),
+        filter_mark=request.filter_mark if isinstance(request, messaging_pb2.SubscribeStart) else "",
     )
 
 

@@ -48,15 +48,20 @@ def with_default_setters(info: GroupInfo) -> GroupInfo:
     return replace(info, options=options)
 
 
-def with_setter(info: GroupInfo | None, update: UpdateGroup, setter: FilterSetter, now_ms: int) -> UpdateGroup:
-    """Return an update that also stores who has set the filter, if it sets one."""
+def with_setter(
+    info: GroupInfo | None, update: UpdateGroup, setter: FilterSetter, now_ms: int, *, may_be_outdated: bool = False
+) -> UpdateGroup:
+    """Return an update that also stores who has set the filter, if it sets one.
+
+    If the cluster may have lost a change, an operator who confirms the present filter overrules that change.
+    """
     if {"tags", "where"}.isdisjoint(update.changed):
         return update
     topic = update.options.topic
     wanted = filter_after(info, update)
     inherited = wanted if setter == FilterSetter.OPERATOR else Filter()
     time_ms = _options(info, topic).inherited_filter_ms
-    if inherited != inherited_filter(info, topic):
+    if inherited != inherited_filter(info, topic) or (may_be_outdated and setter == FilterSetter.OPERATOR):
         # The previous time may come from a site whose clock is ahead.
         time_ms = max(now_ms, time_ms + 1)
     return _recording(update, wanted, setter, time_ms)

@@ -1,4 +1,5 @@
-"""Answers `ClaimGroup`: tells consumers whether their group runs on their database (`database_rivals`).
+"""Answers `ClaimGroup`: tells consumers whether their group runs on their database (`database_rivals`), and
+whether the cluster has lost a change of its filter (`filter_marks`).
 
 Each consumer with an inbox keeps such a call open. Its subscriptions and fetches would not do: a busy consumer has
 none, and a waiting one must have none. Only the exclusions are stored, in the group's options. Each reply has a token
@@ -20,6 +21,7 @@ from tallymq.proto import broker_pb2
 from tallymq.proto.broker_logic.database_relations import Database, Heartbeats, Relation, is_excluded, relation
 from tallymq.proto.broker_logic.database_rivals import KEPT_MS, RETURN_MS, Rivals
 from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.filter_marks import KnownFilter, check_mark, known_filter
 from tallymq.proto.broker_logic.handler_conflicts import CONFLICTS_MAX, printable
 from tallymq.proto.broker_logic.validation import (
     LIMIT_MAX,
@@ -30,10 +32,11 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
+from tallymq.proto.headers import UNREAD_FILTER_MARK
 from tallymq.txn.consumption.group_options import options_of
 from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.model.commands import UpdateGroup
-from tallymq.txn.model.types import DatabaseExclusion, GroupOptions
+from tallymq.txn.model.types import DatabaseExclusion, GroupOptions, View
 
 GROUPS_MAX = 100_000
 """Pairs of a group and a topic. Beyond that, the one with the oldest call is forgotten."""
@@ -53,6 +56,7 @@ class Claim(Struct, frozen=True):
     servers: tuple[Heartbeats, ...] = ()
     is_fresh: bool = False
     token: bytes = b""
+    filter_mark: str = ""
 
 
 class Verdict(Struct, frozen=True):
@@ -62,6 +66,8 @@ class Verdict(Struct, frozen=True):
     must_wait: bool = False
     problem: str = ""
     identify_again: bool = False
+    filter_mark: str = ""
+    is_filter_lost: bool = False
 
 
 class DatabaseConflict(Struct, frozen=True):
@@ -70,6 +76,7 @@ class DatabaseConflict(Struct, frozen=True):
     group: str
     topic: str
     message: str
+    is_filter_lost: bool = False
 
 
 class _Token(Struct, frozen=True):
@@ -81,6 +88,7 @@ class _Token(Struct, frozen=True):
     rank_ms: int | None = None
     senior: Database | None = None
     """The database in whose favor the consumer's database is excluded."""
+    filter_mark: str = ""
 
 
 @dataclass
@@ -98,6 +106,10 @@ class _Group:
     """The exclusions in the group's options, as last read."""
     proposed: tuple[DatabaseExclusion, ...] | None = None
     """The exclusions of the last `update`, until they are read back."""
+    filter: KnownFilter = field(default_factory=KnownFilter)
+    """As last read."""
+    lost_mark: str = ""
+    """The mark of the last consumer that had to wait for a lost filter."""
 
     def read(self, info: GroupInfo | None, now_ms: int) -> None:
         """Take over the stored exclusions if somebody else has changed them, as an earlier leader or a deletion has."""
@@ -127,6 +139,15 @@ class _Group:
         """Return what is wrong for the consumers on any database."""
         return {self.rivals.problem(each, self.name, self.topic, now_ms) for each in self.rivals.live(now_ms)} - {""}
 
+    def conflict(self, now_ms: int) -> DatabaseConflict | None:
+        """Return one problem for the cluster's health."""
+        if (len(self.rivals.stays) > 1 or self.rivals.exclusions) and (problems := self.problems(now_ms)):
+            return DatabaseConflict(self.name, self.topic, max(problems))
+        problem = self.filter.problem(self.name, self.topic, self.lost_mark)
+        if problem and self.rivals.live(now_ms):
+            return DatabaseConflict(self.name, self.topic, problem, is_filter_lost=True)
+        return None
+
     def wake(self) -> None:
         """Have the open calls answered."""
         for call in self.calls:
@@ -139,6 +160,9 @@ class OpenClaim:
     def __init__(self, group: _Group, claim: Claim, told: _Token, now_ms: int, wake: Callable[[], None]) -> None:
         self._group = group
         self._told = told
+        self._filter_mark = claim.filter_mark
+        if self._filter_problem():
+            group.lost_mark = claim.filter_mark
         self._is_answered = False
         self._stay = group.rivals.arrive(_shortened(claim.database), now_ms)
         self._join(claim, now_ms)
@@ -173,18 +197,23 @@ class OpenClaim:
         """Return how long the call may wait for `wake`. It is 0 if there is news already."""
         if self._token(now_ms) != self._told:
             return 0
-        is_unsettled = self._stay.waits_for is not None or self._must_confirm(now_ms)
+        # Until it has read its mark, such a consumer gets no messages. It tries again before each call.
+        must_read = self._filter_mark == UNREAD_FILTER_MARK and self._group.filter.may_be_outdated
+        is_unsettled = must_read or self._stay.waits_for is not None or self._must_confirm(now_ms)
         return UNSETTLED_WAIT_MS if is_unsettled else math.inf
 
     def answer(self, now_ms: int, *, has_timed_out: bool) -> Verdict:
         """Return the reply."""
         self._group.judge(now_ms)
         self._is_answered = True
+        is_filter_lost = bool(self._filter_problem())
         return Verdict(
             msgspec.msgpack.encode(self._token(now_ms)),
-            must_wait=self._stay.waits_for is not None,
+            must_wait=is_filter_lost or self._stay.waits_for is not None,
             problem=self._problem(now_ms),
             identify_again=has_timed_out or self._must_confirm(now_ms),
+            filter_mark=self._group.filter.mark,
+            is_filter_lost=is_filter_lost,
         )
 
     def close(self, now_ms: int) -> None:
@@ -202,10 +231,15 @@ class OpenClaim:
             zlib.crc32(self._problem(now_ms).encode()),
             rank_ms=None if stay.rank_ms == math.inf else int(stay.rank_ms),
             senior=stay.waits_for if stay.is_excluded else None,
+            filter_mark=self._group.filter.mark,
         )
 
     def _problem(self, now_ms: int) -> str:
-        return self._group.rivals.problem(self._stay, self._group.name, self._group.topic, now_ms)
+        group = self._group
+        return self._filter_problem() or group.rivals.problem(self._stay, group.name, group.topic, now_ms)
+
+    def _filter_problem(self) -> str:
+        return self._group.filter.problem(self._group.name, self._group.topic, self._filter_mark)
 
     def _must_confirm(self, now_ms: int) -> bool:
         return not self._stay.is_confirmed and len(self._group.rivals.live(now_ms)) > 1
@@ -214,11 +248,15 @@ class OpenClaim:
 class GroupClaims:
     """The databases of all groups. Callers pass a time that is comparable between leaders.
 
-    `find_group` reads a stored group. After `open` and `move`, the caller commits what `update` returns.
+    `find_group` reads a stored group, and `metadata` returns a view of the metadata shard, if that can lose changes.
+    After `open` and `move`, the caller commits what `update` returns.
     """
 
-    def __init__(self, find_group: Callable[[str], GroupInfo | None]) -> None:
+    def __init__(
+        self, find_group: Callable[[str], GroupInfo | None], metadata: Callable[[], View | None] = lambda: None
+    ) -> None:
         self._find_group = find_group
+        self._metadata = metadata
         self._groups = OrderedDict[tuple[str, str], _Group]()
         """By group and topic, in the order of their last calls."""
 
@@ -275,8 +313,19 @@ class GroupClaims:
         found.called_ms = now_ms
         self._forget_idle(now_ms)
         self._groups[group, topic] = found
-        found.read(self._find_group(group), now_ms)
+        info = self._find_group(group)
+        found.read(info, now_ms)
+        found.filter = known_filter(info, group, topic, self._metadata())
         return found
+
+    def group_changed(self, group: str) -> None:
+        """Wake the open calls of each topic on which an operator has changed a group's filter."""
+        info = self._find_group(group)
+        for options in info.options if info else ():
+            found = self._groups.get((group, options.topic))
+            if found is not None and found.filter.time_ms != options.inherited_filter_ms:
+                found.filter = known_filter(info, group, options.topic, self._metadata())
+                found.wake()
 
     def _forget_idle(self, now_ms: int) -> None:
         while self._groups:
@@ -294,11 +343,7 @@ class GroupClaims:
 
     def conflicts(self, now_ms: int) -> list[DatabaseConflict]:
         """Return one problem of each group and topic that has any."""
-        conflicts = [
-            DatabaseConflict(group, topic, max(problems))
-            for (group, topic), found in self._groups.items()
-            if (len(found.rivals.stays) > 1 or found.rivals.exclusions) and (problems := found.problems(now_ms))
-        ]
+        conflicts = [conflict for found in self._groups.values() if (conflict := found.conflict(now_ms))]
         return sorted(conflicts, key=lambda each: (each.group, each.topic))[:CONFLICTS_MAX]
 
 
@@ -325,7 +370,7 @@ def claim_of(request: broker_pb2.ClaimGroupRequest) -> Claim:
     check_database(given.id, given.instance)
     servers = tuple(Heartbeats(each.row, each.first_time_ms, each.last_time_ms) for each in given.servers)
     database = Database(given.dialect, given.name, given.id + given.instance)
-    return Claim(database, servers, request.is_fresh, request.token)
+    return Claim(database, servers, request.is_fresh, request.token, request.filter_mark)
 
 
 def verdict_message(verdict: Verdict) -> broker_pb2.ClaimGroupReply:
@@ -342,6 +387,7 @@ def _check(claim: Claim) -> None:
         raise Refused(Error.OUT_OF_RANGE, f"database.dialect must be one of {', '.join(DIALECTS)}")
     check_text(claim.database.name, 0, DATABASE_NAME_BYTES_MAX, "database.name")
     check_database(claim.database.id[:32], claim.database.id[32:])
+    check_mark(claim.filter_mark)
     check_range(len(claim.servers), 0, SERVERS_MAX, "the number of database.servers")
     for server in claim.servers:
         check_text(server.row, 0, NAME_BYTES_MAX, "database.servers.row")

@@ -6,7 +6,8 @@ A message takes this path. Start with `consumer`.
 
 - Before the first message: `options` validates the arguments, and `spec` holds them. `signature` reads what the handler
   takes, and `groups` registers with the group, under a name from `handler_names`.
-- `group_claim` makes a consumer wait while its group runs on another database than its `inbox_identity`.
+- `group_claim` makes a consumer wait while its group runs on another database than its `inbox_identity`, or
+  while the cluster lacks the filter of its `filter_mark`.
 - Receiving: `subscription` has a stream to each node, and `credit` decides how much to ask for. `buffer` holds the
   messages (`received`) and keeps their leases alive, and `runs` links those of one key. `queue_turns` keeps a slow
   consumer fair to all queues. `broadcast` replaces the buffer for a consumer without a group.

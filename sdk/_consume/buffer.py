@@ -98,6 +98,8 @@ class Buffer:
 
     def _obey(self, must_wait: bool) -> None:
         """Follow the claim: receive nothing and give back what has not begun, or go on."""
+        assert self._claim is not None
+        self.subscription.set_filter_mark(self._claim.filter_mark.value)
         self.subscription.set_barred(is_barred=must_wait)
         if must_wait:
             self.release(self.waiting())

@@ -51,7 +51,7 @@ class Consumer:
         self._cluster = cluster = engine.cluster
         self._spec = spec
         self._isolation = isolation
-        self._claim = claims.new(spec.group, spec.topic, spec.source)
+        self._claim = claims.new(spec, spec.source)
         self._buffer = BroadcastBuffer(cluster, spec) if spec.broadcast else Buffer(cluster, spec, self, self._claim)
         self._has_reached_database = False
         locked: set[str] = set()

@@ -1,4 +1,5 @@
-"""Keeps a consumer from receiving while its group runs on another database, as a staging copy's would.
+"""Keeps a consumer from receiving while its group runs on another database, as a staging copy's would, or while the
+cluster lacks a change of the group's filter.
 
 The broker decides, and the consumer keeps a `ClaimGroup` call open to hear of it. Only a reply makes a consumer wait.
 So a consumer begins if the broker or the database cannot answer, but asks again before it handles its first messages.
@@ -12,7 +13,9 @@ from collections.abc import Callable
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.tasks import stop_tasks
+from tallymq._consume.filter_mark import FilterMark
 from tallymq._consume.inbox_identity import InboxIdentity
+from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.access import own_source
 from tallymq._db.sources import Source
 from tallymq._transport.access import ClusterAccess
@@ -34,6 +37,7 @@ LONG_PAUSE_S = 30.0
 CATCH_UP_TRIES = 3
 """Each goes to another node."""
 WAITS = "waits, because its group runs on another database. The log names both databases"
+LACKS_FILTER = "waits, because the cluster has lost a change of its group's filter. The log names the command"
 SHARES = "shares its group with another database, and gets only some of the messages. The log names both databases"
 
 
@@ -41,12 +45,13 @@ class GroupClaim:
     """The claim of one consumer. `active` has it from `start` until `close`. Use it only on the engine's loop."""
 
     def __init__(
-        self, cluster: ClusterAccess, group: str, topic: str, identity: InboxIdentity, active: set[GroupClaim]
+        self, cluster: ClusterAccess, spec: ConsumerSpec, identity: InboxIdentity, active: set[GroupClaim]
     ) -> None:
         self._cluster = cluster
-        self._group = group
-        self._topic = topic
+        self._group = spec.group
+        self._topic = spec.topic
         self._identity = identity
+        self.filter_mark = FilterMark(spec, identity.background_sql, can_be_lost=cluster.settings.transport.has_nodes)
         self._active = active
         self._obey: Callable[[bool], None] = lambda _must_wait: None
         self._reply = ClaimGroupReply()
@@ -60,7 +65,7 @@ class GroupClaim:
 
     @property
     def must_wait(self) -> bool:
-        """Whether the group runs on another database. Thread-safe."""
+        """Whether the group runs on another database, or lacks its filter. Thread-safe."""
         return self._reply.must_wait
 
     @property
@@ -122,6 +127,7 @@ class GroupClaim:
                 await asyncio.sleep(pause_s)
 
     async def _call(self, wait_ms: int) -> None:
+        await self.filter_mark.exchange()
         request = ClaimGroupRequest(
             topic=self._topic,
             consumer_group=self._group,
@@ -129,6 +135,7 @@ class GroupClaim:
             is_fresh=self._identity.found_by_look > self._looks_before_token,
             token=self._reply.token,
             wait_ms=wait_ms,
+            filter_mark=self.filter_mark.value,
         )
         channel = self._cluster.channels.of(self._address())
         try:
@@ -142,8 +149,9 @@ class GroupClaim:
         if reply.problem and reply.problem != self._reply.problem:
             log.error("%s", reply.problem)
         elif self.must_wait and not reply.must_wait:
-            log.info("The consumer of %s, group %s, no longer waits for another database", self._topic, self._group)
+            log.info("The consumer of %s, group %s, no longer waits", self._topic, self._group)
         self._reply = reply
+        self.filter_mark.learn(reply.filter_mark)
         self._obey(reply.must_wait)
 
     def _address(self) -> str:
@@ -158,13 +166,20 @@ class GroupClaim:
         """Return the claim's part of the client's health. Pages without a credential show it. Thread-safe."""
         reply = self._reply
         name = f"The consumer of {self._topic}, group {self._group},"
-        problems = (f"{name} {WAITS if reply.must_wait else SHARES}.",) if reply.problem else ()
+        if reply.is_filter_lost:
+            cause = LACKS_FILTER
+        elif reply.must_wait:
+            cause = WAITS
+        else:
+            cause = SHARES
+        problems = (f"{name} {cause}.",) if reply.problem else ()
         return Health(is_live=True, problems=problems, background_problems=() if reply.must_wait else problems)
 
     async def close(self) -> None:
         """Cancel the open call, which tells the broker that the consumer has stopped."""
         self._active.discard(self)
         await stop_tasks([*self._tasks, self.first_try] if self.first_try else [])
+        await self.filter_mark.close()
 
 
 class GroupClaims:
@@ -175,7 +190,7 @@ class GroupClaims:
         self._identities: dict[Source, InboxIdentity] = {}
         self._active: set[GroupClaim] = set()
 
-    def new(self, group: str, topic: str, inbox: Source | None) -> GroupClaim | None:
+    def new(self, spec: ConsumerSpec, inbox: Source | None) -> GroupClaim | None:
         """Return a claim that has not started, or None if the consumer has no single database."""
         if inbox is None:
             return None
@@ -187,7 +202,7 @@ class GroupClaims:
                 return None
             has_lineage = self._cluster.settings.transport.identifies_database
             self._identities[inbox] = InboxIdentity(source, has_lineage=has_lineage)
-        return GroupClaim(self._cluster, group, topic, self._identities[inbox], self._active)
+        return GroupClaim(self._cluster, spec, self._identities[inbox], self._active)
 
     async def wait_for_first_tries(self, timeout_s: float) -> None:
         """Wait until each consumer receives, or knows that it must wait."""

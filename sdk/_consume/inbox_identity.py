@@ -26,7 +26,7 @@ class InboxIdentity:
 
     def __init__(self, source: Source, *, has_lineage: bool) -> None:
         threads = DaemonThreads(1, "tallymq-identity", left_max=HANGING_MAX)
-        self._background_sql = BackgroundSql(source, threads)
+        self.background_sql = BackgroundSql(source, threads)
         self._has_lineage = has_lineage
         self._looking: asyncio.Task[None] | None = None
         self._looks_ended = 0
@@ -48,7 +48,7 @@ class InboxIdentity:
     async def _look(self) -> None:
         self.looks_begun += 1
         try:
-            self.database = await self._background_sql.run_in_time(self._identify)
+            self.database = await self.background_sql.run_in_time(self._identify)
             self.found_by_look = self.looks_begun
         except Exception as error:  # noqa: BLE001 - after any driver error, the broker asks again
             log.info("The inbox's database cannot be identified now: %s: %s", type(error).__name__, error)
@@ -73,7 +73,7 @@ class InboxIdentity:
         try:
             await end_tasks([self._looking] if self._looking else [])
         finally:
-            await self._background_sql.close()
+            await self.background_sql.close()
 
 
 def _message(found: Identity, servers: dict[str, lineage.Period]) -> InboxDatabase:

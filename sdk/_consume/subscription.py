@@ -128,9 +128,16 @@ class Subscription:
             await self._no_streams.wait()
 
     def set_barred(self, *, is_barred: bool) -> None:
-        """End the streams because the group runs on another database, or allow them again."""
+        """End the streams because the group's claim says so, or allow them again."""
         self.is_barred = is_barred
         self._open_or_close()
+
+    def set_filter_mark(self, mark: str) -> None:
+        """Replace the streams if they state another mark. A stream to a gateway can outlast a restore."""
+        if mark != self._start.filter_mark:
+            self._start.filter_mark = mark
+            for credit in self._streams:
+                self._half_close(credit)
 
     def _open_or_close(self) -> None:
         if not (self._was_paused or self.is_barred):

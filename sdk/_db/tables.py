@@ -76,3 +76,8 @@ def is_missing_table(error: BaseException) -> bool:
         return True
     # SQLite reports this only in the message.
     return any("no such table" in str(each) for each in original(error).args[:1])
+
+
+def is_inbox_closed(error: Exception) -> bool:
+    """Return whether the inbox is open only to a handler's own connection, as with row-level security by tenant."""
+    return isinstance(error, ConfigurationError) or misconfiguration(error, "tallymq_inbox") is not None

@@ -15,12 +15,11 @@ from tallymq._base.failure_streak import FailureStreak
 from tallymq._consume.groups import JOIN_S_MAX, fix_positions
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import BackgroundSql
-from tallymq._db.tables import misconfiguration
+from tallymq._db.tables import is_inbox_closed
 from tallymq._inbox import start_rows
 from tallymq._runtime.renaming import CheckPostponed
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import MESSAGING
-from tallymq.exceptions import ConfigurationError
 from tallymq.proto.messaging_pb2 import FindDataEndReply, FindDataEndRequest
 from tallymq.types import jitter
 
@@ -68,7 +67,7 @@ class GroupStart:
                 self._recorded_ms = await self._sql.run(read)
         except Exception as error:  # noqa: BLE001 - any driver error
             log.info("The start of group %s cannot be read from the inbox: %s", self._spec.group, type(error).__name__)
-            return _is_refused(error)
+            return is_inbox_closed(error)
         return True
 
     async def _is_lost(self, time_ms: int, timeout_s: float) -> bool:
@@ -96,7 +95,7 @@ class GroupStart:
             await self._sql.run_in_time(partial(start_rows.insert, spec.group, spec.topic, self._joined_ms))
         except Exception as error:  # noqa: BLE001 - any driver error
             log.info("The start of group %s is not recorded in the inbox: %s", spec.group, type(error).__name__)
-            if not _is_refused(error):
+            if not is_inbox_closed(error):
                 self.streak.failed(error)
                 return False
         self.streak.succeeded()
@@ -126,8 +125,3 @@ def group_start(cluster: ClusterAccess, spec: ConsumerSpec, executor: Executor) 
         return None
     source = spec.inbox_engine()
     return None if source is None else GroupStart(cluster, spec, BackgroundSql(source, executor))
-
-
-def _is_refused(error: Exception) -> bool:
-    """The inbox may be open only to a handler's own connection, as with row-level security by tenant."""
-    return isinstance(error, ConfigurationError) or misconfiguration(error, "tallymq_inbox") is not None

@@ -364,7 +364,7 @@ class Runtime:
         place = (spec.consumer.group, spec.consumer.topic)
         # A single poll would end before the broker could compare its database with the others.
         has_inbox = place in self._receivers_with_inbox and spec.limit is None
-        claim = self.group_claims.new(*place, self._registry.checker) if has_inbox else None
+        claim = self.group_claims.new(spec.consumer, self._registry.checker) if has_inbox else None
         puller = Puller(self.cluster, spec, claim, self._pullers.discard)
         await puller.start()
         if self._closing is not None:

@@ -244,6 +244,8 @@ class Parts:
             elif isinstance(effect, GroupChanged):
                 self.data.delivery.wake_group(shard, effect.group)
                 self.data.consumers.watches.end_group(shard, effect.group)
+                if shard == METADATA_SHARD:
+                    self.data.consumers.databases.group_changed(effect.group)
             elif isinstance(effect, MetadataChanged) and shard == METADATA_SHARD:
                 self._follow_layout()
                 self.access.authorizer.refresh(self.cluster.metadata.view)

@@ -1,52 +1,20 @@
 """A cluster that has not seen a group pass over a message delivers it again, after later ones were applied."""
 
 import time
-from contextlib import ExitStack
 
 import pytest
 
-from tallymq import Tally
 from tallymq.proto.headers import SKIPPED_BEFORE
 from tallymq.txn.consumption.failover import ROUND_TRIP_MS_MIN
-from tests.conformance.broker import Broker
-from tests.conformance.database import POSTGRESQL, Database
 from tests.conformance.faults import Link
-from tests.conformance.libraries import LIBRARIES, command_of
-from tests.conformance.program import Program
-from tests.conformance.rig import Rig
 from tests.conformance.second_copies import apply_only_shipped, expect_refused_copy
-from tests.support.nodes import Cluster
+from tests.conformance.sites import IN_THE_SOAK, site
 from tests.support.restores import restore
 from tests.support.sdk.keeping import shop_of
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import WAIT_S, wait_for
 
 pytestmark = pytest.mark.needs_postgres
-IN_THE_SOAK = [pytest.param(*each.values, marks=[*each.marks, pytest.mark.soak]) for each in LIBRARIES[1:]]
-
-
-@pytest.fixture
-def stack(tmp_path):
-    with ExitStack() as made:
-        yield made
-
-
-@pytest.fixture
-def database(stack):
-    return stack.enter_context(Database(POSTGRESQL, stack.enter_context(POSTGRESQL.server()), "billing"))
-
-
-def site(stack, folder, name, library, database):
-    """Return a cluster, and a rig for it whose service has not started."""
-    cluster = stack.enter_context(Cluster.create(folder / name, node_count=1, settings={"cluster": name}))
-    cluster.start()
-    program = Program(command_of(library), folder / f"{name}.log")
-    stack.callback(program.kill)
-    targets = (cluster.addresses, f"127.0.0.1:{database.server.port}")
-    links = [Link(stack.enter_context(TcpProxy(target))) for target in targets]
-    broker = Broker(stack.enter_context(Tally(cluster.url)), None, database.name)
-    broker.allow_attempts(1)
-    return cluster, Rig(program, broker, database, *links)
 
 
 def let_paid_die(cluster, rig):

@@ -49,6 +49,8 @@ def test_each_scenario_names_a_rule_and_each_rule_has_a_scenario():
     titles |= {"early-ends", "the-process", "mysql-and-sqlite"}
     # The production level tests these.
     titles |= {"blocked-messages", "one-database-for-a-group"}
+    # This needs a restore of the broker, so `test_lost_filters` has it.
+    titles.add("filter-marks")
     assert {scenario.rule for scenario in SCENARIOS} == anchors(ROOT / RULES) - titles
 
 

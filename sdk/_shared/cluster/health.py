@@ -483,6 +483,8 @@ def _database_conflicts(cluster_view: Survey) -> Iterator[Finding]:
     leader = cluster_view.leader(0)
     for conflict in leader[0].report.database_conflicts if leader else ():
         action = "Give a copy its own group, or move the group to the database that should have it."
+        if conflict.is_filter_lost:
+            action = "Its consumers go on once you have set the filter."
         yield Finding("groups", PROBLEM, conflict.group, conflict.message, action)
 
 

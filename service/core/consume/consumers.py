@@ -11,6 +11,7 @@ from functools import partial
 import structlog
 
 from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
+from tallymq.proto.broker_logic.filter_marks import check_mark, known_filter, require_known
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.proto.broker_logic.validation import (
     FETCH_BYTES_MAX,
@@ -44,6 +45,7 @@ from tallymq.service.core.tasks import Tasks
 from tallymq.txn.consumption.lease import KEY_RECORDS_MAX
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.types import MetadataChanged
+from tallymq.txn.queries import lookup
 from tallymq.txn.queries.offsets import excludes_leases
 
 GATHER_S = 0.25
@@ -115,6 +117,7 @@ class Consumers:
         # a deletion.
         topic = await self._usable_topic(options.topic)
         self._check_kind(options.group, topic)
+        self._require_filter(options)
         subscription = Subscription(partial(Member, options, self._unsent), topic.topic_id, sink)
         member = subscription.member
         self._subscriptions.add(subscription)
@@ -159,6 +162,7 @@ class Consumers:
         check_fetch(options, record_bytes_max, wait_ms)
         topic = await self._usable_topic(options.topic)
         await self._ensure_group(options.group)
+        self._require_filter(options)
         if options.start_at_latest or options.start_at_ms or topic.options.priority:
             # The fetch may end before it has tried to lease from every queue.
             await join_led_shards(self._cluster, options, topic)
@@ -248,6 +252,13 @@ class Consumers:
                     raise Refused(Error.CONSUMER_KIND_CONFLICT, f"group {group} consumes {topic.name} by offsets")
                 return
 
+    def _require_filter(self, options: ConsumerOptions) -> None:
+        """Raise Refused if the consumer's inbox may know of a filter that the cluster has lost."""
+        if options.filter_mark:
+            metadata = self._cluster.metadata.view
+            known = known_filter(lookup.group(metadata, options.group), options.group, options.topic, metadata)
+            require_known(known, options.group, options.topic, options.filter_mark)
+
     async def _wait(
         self,
         member: Member,
@@ -318,6 +329,7 @@ def _check_options(options: ConsumerOptions) -> None:
     check_name(options.group, "consumer_group")
     check_name(options.topic, "topic")
     check_present(options.consumer, "consumer")
+    check_mark(options.filter_mark)
     if options.start_at_ms:
         check_range(options.start_at_ms, 0, TIME_MS_MAX, "start_at_time_ms")
         if options.start_at_latest:

@@ -24,7 +24,9 @@ class DatabaseClaims:
     def __init__(self, cluster: Cluster, draining: Draining) -> None:
         self._cluster = cluster
         self._draining = draining
-        self._claims = GroupClaims(lambda name: lookup.group(cluster.metadata.view, name))
+        self._claims = GroupClaims(
+            lambda name: lookup.group(cluster.metadata.view, name), lambda: cluster.metadata.view
+        )
         self._storing = asyncio.Lock()
 
     async def claim(self, group: str, topic: str, claim: Claim, wait_ms: int) -> Verdict:
@@ -81,6 +83,10 @@ class DatabaseClaims:
         """If this node no longer leads the metadata shard, forget everything, and send the calls to the new leader."""
         if not self._cluster.metadata.is_leader:
             self._claims.clear()
+
+    def group_changed(self, group: str) -> None:
+        """Tell a group's consumers of a change of its filter in the metadata shard."""
+        self._claims.group_changed(group)
 
     def conflicts(self) -> list[DatabaseConflict]:
         """Return one problem of each group and topic that has any. Only the metadata leader knows them."""

@@ -29,6 +29,7 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.shares.time_slices import TimeSlices
 from tallymq.service.observability.metrics import Metrics
+from tallymq.txn.consumption.group_options import options_of
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Extend, Lease, LeasedRange
 from tallymq.txn.model.outcomes import Leased, LeasedSpan, Rejection
@@ -261,10 +262,21 @@ class Dispatcher:
         if pending and moved_ms < pending.reset.time_ms:
             raise Refused(Error.RESET_IN_PROGRESS, self.group)
 
+    def _require_filter_copied(self) -> None:
+        """Raise Refused until the shard has an operator's last filter, for which the consumer may have waited."""
+        copy = lookup.group(self.shard.view, self.group)
+        original = lookup.group(self._cluster.metadata.view, self.group)
+        if copy is None or original is None:
+            return
+        if options_of(copy, self.topic).inherited_filter_ms < options_of(original, self.topic).inherited_filter_ms:
+            raise Refused(Error.FILTER_CHANGED, self.group)
+
     async def _lease(self, member: Member, reserved: tuple[int, int]) -> list[Delivered]:
         if not self._has_leased:
             self._require_position_copied()
             self._has_leased = True
+        if member.options.filter_mark:
+            self._require_filter_copied()
         command = self._command(member, reserved)
         # Assume that the group has no filter until a lease is rejected, so that groups without a filter never pay for
         # the lookup.

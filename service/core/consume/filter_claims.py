@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 
 import structlog
 
+from tallymq.proto.broker_logic.filter_marks import known_filter
 from tallymq.proto.broker_logic.filter_setters import check_replaceable, lacks_setter, mirrored_update, with_setter
 from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matcher_of
 from tallymq.proto.broker_logic.scanning import filter_update, group_filter
@@ -135,9 +136,11 @@ class FilterClaims:
 
     async def store(self, update: UpdateGroup, setter: FilterSetter) -> None:
         """Commit an update within `changing`, with the filter's setter. Raises Refused."""
-        cluster = self._cluster
-        update = with_setter(self._group(update.name), update, setter, cluster.metadata.clock_ms)
-        await cluster.require(cluster.metadata, update)
+        metadata = self._cluster.metadata
+        info = self._group(update.name)
+        known = known_filter(info, update.name, update.options.topic, metadata.view)
+        update = with_setter(info, update, setter, metadata.clock_ms, may_be_outdated=known.may_be_outdated)
+        await self._cluster.require(metadata, update)
 
     @asynccontextmanager
     async def changing(self, group: str, topic: str, wanted: Filter) -> AsyncIterator[None]:

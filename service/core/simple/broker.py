@@ -268,6 +268,7 @@ class SimpleBroker:
         no_backoff: bool = False,
         manual_attempts: bool = False,
         decompress: bool = False,
+        filter_mark: str = "",
     ) -> list[Received]:
         """Lease up to `max_messages` (default 1) from any shards, waiting up to `wait_ms` for the first.
 
@@ -292,6 +293,7 @@ class SimpleBroker:
             no_backoff=no_backoff,
             refund_expired=not no_backoff,
             key_run_max=max_per_key if has_runs else 0,
+            filter_mark=filter_mark,
         )
         with hints():
             found = await self._forwarding.fetch(

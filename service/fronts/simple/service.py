@@ -162,6 +162,7 @@ class _Handlers:
             tags=request.tags,
             where=request.where,
             manual_attempts=request.manual_attempts,
+            filter_mark=request.filter_mark,
             decompress=request.decompress,
         )
         return broker_pb2.ReceiveReply(messages=map(fields_of, found))

@@ -5,6 +5,7 @@ import { Condition, now, sleep, within } from "../common/time.js";
 import { TallyError } from "../errors.js";
 import type { Transactions } from "../tables/database.js";
 import { describePrimary } from "../tables/identity.js";
+import { FilterMark } from "./filter-mark.js";
 
 const WAIT_MS = 30_000;
 /** How long a claim waits for the database. The broker expects its next call within 5 s. */
@@ -15,15 +16,19 @@ const PAUSE_MS = 1_000;
 /** For errors that a quick retry would not cure, such as that of a server without the call. */
 const LONG_PAUSE_MS = 30_000;
 const WAITS = "The consumer waits, because its group runs on another database. The log names both databases.";
+const LACKS_FILTER =
+  "The consumer waits, because the cluster has lost a change of its group's filter. The log names the command.";
 
 /**
- * Keeps a consumer from receiving while its group runs on another database, as a staging copy's would.
+ * Keeps a consumer from receiving while its group runs on another database, as a staging copy's would, or
+ * while the cluster lacks a change of the group's filter.
  *
  * The broker decides, and the consumer keeps a ClaimGroup call open to hear of it. Only a reply makes a consumer wait.
  * So a consumer begins if the broker or the database cannot answer, and an error leaves the last reply in force.
  * After an outage of the broker, the consumer lets the call be repeated before it handles its first messages.
  */
 export class GroupClaim {
+  readonly filterMark: FilterMark;
   readonly #activity: string;
   readonly #changed = new Condition();
   #reply: Reply<"ClaimGroup"> | undefined;
@@ -43,6 +48,7 @@ export class GroupClaim {
     private readonly database: Transactions,
     private readonly problems: Problems,
   ) {
+    this.filterMark = new FilterMark(place, database, problems);
     const name = `${place.topic} for ${place.group}`;
     this.#activity = `Claiming ${name}`;
     const shared = `The consumer of ${name} shares its group with another database, and gets only some of the messages.`;
@@ -82,6 +88,7 @@ export class GroupClaim {
     let mustLook = true;
     while (!stopping.aborted) {
       if (mustLook) await this.#look(stopping);
+      await within(LOOK_MS_MAX, this.filterMark.exchange(), stopping);
       const pauseMs = await this.#call(stopping);
       mustLook = !this.#found || (pauseMs === 0 && this.#reply?.identifyAgain === true);
       this.#hasTried = true;
@@ -100,7 +107,16 @@ export class GroupClaim {
     const { database, after } = this.#found;
     const token = this.#reply?.token ?? Buffer.alloc(0);
     const waitMs = this.#reply ? WAIT_MS : 0;
-    const request = { topic, consumerGroup: group, database, isFresh: after > this.#tokenTime, token, waitMs };
+    const isFresh = after > this.#tokenTime;
+    const request = {
+      topic,
+      consumerGroup: group,
+      database,
+      isFresh,
+      token,
+      waitMs,
+      filterMark: this.filterMark.value,
+    };
     try {
       const reply = await this.broker.call("ClaimGroup", request, waitMs, stopping);
       if (!reply.token.equals(token)) this.#tokenTime = now();
@@ -116,8 +132,9 @@ export class GroupClaim {
 
   #take(reply: Reply<"ClaimGroup">): void {
     if (reply.problem && reply.problem !== this.#reply?.problem) this.problems.log("error", reply.problem);
-    if (reply.mustWait) this.problems.mark(this.#activity, WAITS);
+    if (reply.mustWait) this.problems.mark(this.#activity, reply.isFilterLost ? LACKS_FILTER : WAITS);
     else this.problems.clear(this.#activity);
+    this.filterMark.learn(reply.filterMark);
     this.#reply = reply;
   }
 

@@ -81,6 +81,11 @@ public final class Broker implements AutoCloseable {
 
     /** Starts a call that the broker may hold for {@code waitMs}. */
     public <Q, R> CompletableFuture<R> start(MethodDescriptor<Q, R> method, Q request, long waitMs) {
+        return startPoll(method, () -> request, waitMs);
+    }
+
+    /** Like {@link #start(MethodDescriptor, Object, long)}, with a new request for each attempt. */
+    public <Q, R> CompletableFuture<R> startPoll(MethodDescriptor<Q, R> method, Supplier<Q> request, long waitMs) {
         return start(new Call<>(method, request, waitMs, null));
     }
 
@@ -90,7 +95,7 @@ public final class Broker implements AutoCloseable {
             return start(method, request);
         }
         CircuitBreaker.Publish publish = breaker.begin();
-        CompletableFuture<R> call = start(new Call<>(method, request, 0, publish));
+        CompletableFuture<R> call = start(new Call<>(method, () -> request, 0, publish));
         // The caller waits for a second future, so that its next publish finds the circuit up to date.
         var ended = new CompletableFuture<R>();
         call.whenComplete((reply, error) -> {
@@ -216,14 +221,18 @@ public final class Broker implements AutoCloseable {
     private final class Call<Q, R> implements SharedCalls.Member<Q, R> {
         final CompletableFuture<R> result = new CompletableFuture<>();
         private final MethodDescriptor<Q, R> method;
-        private final Q request;
+        private final Supplier<Q> request;
         private final long waitMs;
         private final CircuitBreaker.@Nullable Publish publish;
         private final Deadline deadline = Deadline.after(settings.timeout());
         private @Nullable String sentToken;
         private int rejections;
 
-        Call(MethodDescriptor<Q, R> method, Q request, long waitMs, CircuitBreaker.@Nullable Publish publish) {
+        Call(
+                MethodDescriptor<Q, R> method,
+                Supplier<Q> request,
+                long waitMs,
+                CircuitBreaker.@Nullable Publish publish) {
             this.method = method;
             this.request = request;
             this.waitMs = waitMs;
@@ -247,7 +256,7 @@ public final class Broker implements AutoCloseable {
 
         @Override
         public Q request() {
-            return request;
+            return request.get();
         }
 
         @Override
@@ -257,7 +266,7 @@ public final class Broker implements AutoCloseable {
             }
             try {
                 Nodes.Node node = nodes.current();
-                var reply = invoke(node, method, request);
+                var reply = invoke(node, method, request());
                 result.whenComplete((value, error) -> reply.cancel(true));
                 reply.addListener(() -> finish(node, reply, retries), Runnable::run);
                 return reply;

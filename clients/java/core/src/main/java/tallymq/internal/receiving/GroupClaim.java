@@ -16,7 +16,8 @@ import tallymq.v1.ClaimGroupReply;
 import tallymq.v1.ClaimGroupRequest;
 
 /**
- * Keeps a listener from receiving while its group runs on another database, as a staging copy's would.
+ * Keeps a listener from receiving while its group runs on another database, as a staging copy's would, or
+ * while the cluster lacks a change of the group's filter.
  *
  * <p>The broker decides, and the listener keeps a ClaimGroup call open to hear of it. Only a reply makes a listener
  * wait. So a listener begins if the broker or the database cannot answer, and an error leaves the last reply in force.
@@ -33,11 +34,14 @@ final class GroupClaim {
 
     private static final String WAITS =
             "The listener waits, because its group runs on another database. The log names both databases.";
+    private static final String LACKS_FILTER =
+            "The listener waits, because the cluster has lost a change of its group's filter. The log names the command.";
     private static final String SHARES = "The listener shares its group with another database, and gets only some of "
             + "the messages. The log names both databases.";
 
     private final Listener.Options options;
     private final InboxIdentity identity;
+    private final FilterMark mark;
     private final Broker broker;
     private final Consumer<Boolean> obey;
     private final Thread thread;
@@ -50,9 +54,11 @@ final class GroupClaim {
     private long looksBeforeToken;
 
     /** {@code obey} gets {@link #mustWait} after each reply. */
-    GroupClaim(Listener.Options options, InboxIdentity identity, Broker broker, Consumer<Boolean> obey) {
+    GroupClaim(
+            Listener.Options options, InboxIdentity identity, FilterMark mark, Broker broker, Consumer<Boolean> obey) {
         this.options = options;
         this.identity = identity;
+        this.mark = mark;
         this.broker = broker;
         this.obey = obey;
         this.thread = Threads.named("claim-" + options.topic(), true).newThread(this::run);
@@ -87,6 +93,10 @@ final class GroupClaim {
         return reply.getMustWait();
     }
 
+    String filterMark() {
+        return mark.value();
+    }
+
     synchronized void awaitAllowed() throws InterruptedException {
         while (mustWait()) {
             wait();
@@ -95,6 +105,9 @@ final class GroupClaim {
 
     Optional<String> problem() {
         ClaimGroupReply last = reply;
+        if (last.getIsFilterLost()) {
+            return Optional.of(LACKS_FILTER);
+        }
         return last.getProblem().isEmpty() ? Optional.empty() : Optional.of(last.getMustWait() ? WAITS : SHARES);
     }
 
@@ -105,6 +118,7 @@ final class GroupClaim {
                 if (mustLook) {
                     identity.look();
                 }
+                mark.exchange();
                 Optional<InboxIdentity.Sighting> sighting = identity.lastSighting();
                 long pauseMs = sighting.map(this::call).orElse(PAUSE_MS);
                 mustLook = sighting.isEmpty() || (pauseMs == 0 && reply.getIdentifyAgain());
@@ -125,6 +139,7 @@ final class GroupClaim {
                 .setDatabase(sighting.database())
                 .setIsFresh(sighting.look() > looksBeforeToken)
                 .setToken(reply.getToken())
+                .setFilterMark(mark.value())
                 .setWaitMs(waitMs);
         var call = broker.start(BrokerGrpc.getClaimGroupMethod(), request.build(), waitMs);
         try {
@@ -149,6 +164,7 @@ final class GroupClaim {
         if (!next.getProblem().isEmpty() && !next.getProblem().equals(reply.getProblem())) {
             Problems.LOG.log(Level.ERROR, next.getProblem());
         }
+        mark.learn(next.getFilterMark());
         obey.accept(next.getMustWait());
         reply = next;
         notifyAll();

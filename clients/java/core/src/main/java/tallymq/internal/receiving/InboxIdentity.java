@@ -17,7 +17,7 @@ import tallymq.v1.ServerHeartbeats;
 /** Identifies the pool's database for the {@link GroupClaim} of each listener, one look at a time. */
 final class InboxIdentity {
     /** The broker expects a claim's next call within 5 s. */
-    private static final Duration LOOK_WAIT = Duration.ofSeconds(2);
+    static final Duration LOOK_WAIT = Duration.ofSeconds(2);
 
     private final Database database;
     private final ThreadFactory threads = Threads.named("identity", true);

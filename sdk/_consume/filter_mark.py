@@ -1,0 +1,81 @@
+"""Keeps a record of an operator's filter in the inbox, so that the broker can tell if a restore has lost that filter.
+
+A *filter mark* is 19 digits from the broker. Its row belongs to no group, so no pruner and no check for a rename reads
+it. The row's id is a hash of the group and the topic, and then the mark.
+"""
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import Generator
+
+from tallymq._base.tasks import end_tasks
+from tallymq._consume.inbox_identity import LOOK_S_MAX
+from tallymq._consume.spec import ConsumerSpec
+from tallymq._db.background_sql import BackgroundSql
+from tallymq._db.steps import Rows, Statement, begin, text
+from tallymq._db.tables import is_inbox_closed
+from tallymq._inbox.dead_letter_rows import Place
+from tallymq._inbox.rows import InboxRows
+from tallymq.proto.headers import UNREAD_FILTER_MARK
+
+log = logging.getLogger("tallymq")
+
+_HASH_DIGITS = 13
+_SELECT = (
+    "SELECT message_id FROM tallymq_inbox WHERE consumer_group = '' AND message_id BETWEEN ? AND ? "
+    "ORDER BY message_id DESC LIMIT 1"
+)
+
+
+class FilterMark:
+    """The filter mark of one consumer. Use it only on the engine's loop."""
+
+    def __init__(self, spec: ConsumerSpec, sql: BackgroundSql, *, can_be_lost: bool) -> None:
+        self._group = spec.group
+        self._sql = sql
+        self._prefix = hashlib.sha256(f"{spec.group} {spec.topic}:filter".encode()).hexdigest()[:_HASH_DIGITS]
+        # A consumer that states a filter brings it back itself.
+        self._is_kept = can_be_lost and not (spec.tags or spec.where)
+        self._stored = None if self._is_kept else ""
+        """The highest mark in the inbox, or None until that has been read."""
+        self._told = ""
+        self._exchanging: asyncio.Task[None] | None = None
+
+    @property
+    def value(self) -> str:
+        """What the consumer states."""
+        return UNREAD_FILTER_MARK if self._stored is None else max(self._stored, self._told)
+
+    def learn(self, mark: str) -> None:
+        """Take the mark of a reply."""
+        if self._is_kept:
+            self._told = max(self._told, mark)
+
+    async def exchange(self) -> None:
+        """Read or store the mark if that is due. After LOOK_S_MAX, this goes on in the background."""
+        if self._stored != self.value:
+            if self._exchanging is None or self._exchanging.done():
+                self._exchanging = asyncio.create_task(self._exchange(self._told))
+            await asyncio.wait([self._exchanging], timeout=LOOK_S_MAX)
+
+    async def _exchange(self, told: str) -> None:
+        try:
+            self._stored = await self._sql.run_in_time(lambda dialect: self._store_and_read(dialect, told))
+        except Exception as error:  # noqa: BLE001 - after any driver error, the next claim tries again
+            level = logging.WARNING if told else logging.INFO
+            log.log(level, "The inbox cannot record the filter of group %s: %s", self._group, type(error).__name__)
+            if is_inbox_closed(error):
+                self._stored = told
+
+    def _store_and_read(self, dialect: str, told: str) -> Generator[Statement, Rows, str]:
+        if told:
+            yield from begin(dialect)
+            yield from InboxRows("").insert(dialect, [(self._prefix + told, Place("", 0))])
+            yield Statement("COMMIT")
+        found = yield Statement(_SELECT, [self._prefix.ljust(32, "0"), self._prefix.ljust(32, "9")])
+        return text(found.rows[0][0])[_HASH_DIGITS:] if found.rows else ""
+
+    async def close(self) -> None:
+        """Stop an exchange."""
+        await end_tasks([self._exchanging] if self._exchanging else [])
