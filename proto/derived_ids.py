@@ -37,7 +37,7 @@ class Derivation(NamedTuple):
     rerun_ms: int = 0
     """Not 0 if the handler may have run before, at or after this time. It becomes the time of a first copy."""
 
-    def add_headers(self, topic: str, record: messaging_pb2.Record) -> None:
+    def add_headers(self, topic: str, record: messaging_pb2.Record, delivery_time_ms: int) -> None:
         """Give a record its id. The record's key, body and time must be final."""
         # Clients of all versions must compute the same id from the same values.
         named = json.dumps([*self.names, topic, record.tag, self.position])
@@ -46,7 +46,8 @@ class Derivation(NamedTuple):
         if self.repair_ms:
             record.headers.add(name=REPAIR_HEADER, value=b"%d" % self.repair_ms)
         elif self.rerun_ms:
-            record.first_copy_time_ms = self.rerun_ms
+            # The first copy was delayed too.
+            record.first_copy_time_ms = self.rerun_ms + max(delivery_time_ms - record.born_time_ms, 0)
 
 
 def derived_hash(key_hash: int, body: bytes) -> int:

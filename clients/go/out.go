@@ -110,7 +110,7 @@ func (o *Out) add(message Message) error {
 	if err != nil {
 		return o.savepoints.NoteFailure(err)
 	}
-	if o.cause != nil && !o.identify(message.Topic, record) && o.cause.repairMs != 0 {
+	if o.cause != nil && !o.identify(message.Topic, record, message.DeliverAt) && o.cause.repairMs != 0 {
 		// The handler has run before, and no inbox would recognize this second copy.
 		if !o.cause.skipHeld {
 			o.rejection = Reject(errRepairHeld)
@@ -191,7 +191,7 @@ func (o *Out) Messages() ([]Message, error) {
 
 // identify gives a handler's message an id that stays the same if the handler runs again, so that the next inbox
 // skips the second copy. It reports false if the message has no space for that.
-func (o *Out) identify(topic string, record *pb.Record) bool {
+func (o *Out) identify(topic string, record *pb.Record, deliverAt time.Time) bool {
 	if o.counts == nil {
 		o.counts = map[[2]string]int{}
 	}
@@ -201,8 +201,9 @@ func (o *Out) identify(topic string, record *pb.Record) bool {
 	addHeader(record, derivedHeader, derivedValue(id, topic, record))
 	if o.cause.repairMs != 0 {
 		addHeader(record, repairHeader, strconv.FormatInt(o.cause.repairMs, 10))
-	} else {
-		record.FirstCopyTimeMs = o.cause.rerunMs
+	} else if o.cause.rerunMs != 0 {
+		// The first copy was delayed too.
+		record.FirstCopyTimeMs = o.cause.rerunMs + max(deliverAt.UnixMilli()-record.BornTimeMs, 0)
 	}
 	// The spare space is what the Python SDK leaves, so that both give ids to the same messages.
 	if !hasSpace(record, 1, 128) {

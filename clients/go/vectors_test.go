@@ -7,6 +7,7 @@ import (
 	"os"
 	"strconv"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -131,7 +132,7 @@ func TestClientVectors(t *testing.T) {
 		var record *pb.Record
 		for range v.Number {
 			record = &pb.Record{Key: []byte(v.Key), Tag: v.Tag, Body: unhex(v.Body), BornTimeMs: v.BornTimeMs}
-			out.identify(v.Topic, record)
+			out.identify(v.Topic, record, time.Time{})
 		}
 		equal(t, contentHash(v.Topic, record), v.ContentHash)
 		equal(t, tables.OutboxKeyHash(v.Topic, v.Key), v.OutboxKeyHash)

@@ -104,7 +104,7 @@ class Cause:
 
 def with_derived_id(message: Outgoing, record: messaging_pb2.Record, derivation: Derivation) -> Outgoing | None:
     """Return a message with its id, or None if it has no room. `record` is its parsed record, and is changed."""
-    derivation.add_headers(message.topic, record)
+    derivation.add_headers(message.topic, record, message.delivery_time_ms)
     size = sum(len(header.name.encode()) + len(header.value) for header in record.headers)
     spare_bytes = min(HEADER_BYTES_MAX - size, RECORD_BYTES_MAX - record.ByteSize())
     if len(record.headers) + SPARE_HEADERS > HEADERS_MAX or spare_bytes < SPARE_BYTES:

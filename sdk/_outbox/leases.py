@@ -39,8 +39,6 @@ LEASE_MS_MAX = 60_000
 LOCKED = 2**63 - 1
 """The highest possible token. Stored data: every release since 0.3.0 marks a locked lease with it."""
 
-_DATABASE_BITS = 32
-"""The low bits of a source's stored id are the hash of its database. They are 0 until it has one."""
 _HELD = "producer_group = ? AND owner = ? AND token = ?"
 
 
@@ -63,6 +61,8 @@ class Round:
     """
     keeping: Keeping | None = None
     """The group's row in `tallymq_keeping` at the acquisition, if the group keeps the rows that it ships."""
+    found_source: bytes = b""
+    """The source id that the acquisition has found. It differs after a restart, a failover or a restore."""
     copies_until_ms: int = 0
     """See `lost_commits`."""
 
@@ -76,7 +76,7 @@ class Published:
     names: list[bytes] = field(default_factory=list)
     """The rows that an earlier shipper has published, encoded by `rows.names_of`."""
     token_min: int = 0
-    """Not 0 if a shard knows a higher token than the database."""
+    """Not 0 if a shard knows a token that the database does not."""
     time_ms: int = 0
     """The broker's time at its last reply, and so no earlier than the time at which it stored any of these rows."""
     fenced: set[str] = field(default_factory=set)
@@ -127,6 +127,8 @@ def acquire(
         yield Statement(f"UPDATE tallymq_relay SET token = {LOCKED} WHERE producer_group = ?", [group])
         found = yield from _take_source(dialect, found)
     if found.source:
+        found = replace(found, found_source=found.source)
+        found = yield from _with_copies(found)
         found = yield from _with_own_id(dialect, found)
         found = yield from _with_keeping(dialect, found)
     yield Statement("COMMIT")
@@ -139,6 +141,8 @@ def advance(
     """Run a shipper's next round. Return None, with no change, if the shipper was superseded."""
     if not (token := (yield from _finish(dialect, last, published))):
         return None
+    if published.token_min:
+        last = yield from _with_copies(last)
     if published.fenced:
         last = yield from _with_own_id(dialect, replace(last, unfenced=last.unfenced - published.fenced))
     found = yield from reading.oldest(dialect, last.group, held_back, holding)
@@ -181,12 +185,8 @@ def replace_source(group: str) -> Plain:
 
     Under the old id, shards remember the last shipment. A takeover would delete its rows instead of sending them again.
     """
-    sql = f"UPDATE tallymq_relay SET until_ms = (until_ms & {2**_DATABASE_BITS - 1}) + ? WHERE producer_group = ?"
-    yield Statement(sql, [_random_id(), _source_row(group)])
-
-
-def _random_id() -> int:
-    return secrets.randbits(63 - _DATABASE_BITS) << _DATABASE_BITS
+    sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
+    yield Statement(sql, [secrets.randbits(63), _source_row(group)])
 
 
 def note_unkept(dialect: str, group: str, broker_ms: int) -> Generator[Statement, Rows, bool]:
@@ -213,6 +213,10 @@ def _follow_token(group: str, former: int, token: int) -> Plain:
     """Raise the token in `tallymq_keeping` with the source's. If it has fallen behind, leave that to `note_unkept`."""
     sql = "UPDATE tallymq_keeping SET token = ? WHERE producer_group = ? AND token = ?"
     yield Statement(sql, [token, group, former])
+
+
+def _with_copies(held: Round) -> Generator[Statement, Rows, Round]:
+    return replace(held, copies_until_ms=(yield from lost_commits.copies_until_ms(held.group)))
 
 
 def _with_keeping(dialect: str, acquired: Round) -> Generator[Statement, Rows, Round]:
@@ -286,26 +290,22 @@ def _take(
 def _take_source(dialect: str, acquired: Round) -> Generator[Statement, Rows, Round]:
     name = _source_row(acquired.group)
     sql = "UPDATE tallymq_relay SET owner = ?, token = token + 1 WHERE producer_group = ?"
-    taken = yield from _take(dialect, Statement(sql, [acquired.owner, name]), name, acquired.owner, _random_id())
+    taken = yield from _take(
+        dialect, Statement(sql, [acquired.owner, name]), name, acquired.owner, secrets.randbits(63)
+    )
     assert taken is not None, "the update has no condition"
     return replace(acquired, token=taken[0], source=taken[1].to_bytes(8) + xxhash.xxh64_digest(name.encode()))
 
 
 def _with_own_id(dialect: str, held: Round) -> Generator[Statement, Rows, Round]:
-    """Tie the source's id to this database, once no waiting row can have been published under the former id.
-
-    Also read which rows may be copies. A source that was tied to another database has come from a backup or a replica.
-    """
-    database = xxhash.xxh32_digest(repr(tuple(filter(None, (yield from identify(dialect)).stamp))).encode())
-    former = held.source[4:8]
-    if any(former) and former != database:
-        yield from lost_commits.note(dialect, held.group)
-    held = replace(held, copies_until_ms=(yield from lost_commits.copies_until_ms(held.group)))
-    if held.unfenced or former == database:
+    """Tie the source's id to this database, once no waiting row can have been published under the former id."""
+    if held.unfenced:
         return held
+    database = xxhash.xxh32_digest(repr(tuple(filter(None, (yield from identify(dialect)).stamp))).encode())
     source = held.source[:4] + database + held.source[8:]
-    sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
-    yield Statement(sql, [int.from_bytes(source[:8]), _source_row(held.group)])
+    if source != held.source:
+        sql = "UPDATE tallymq_relay SET until_ms = ? WHERE producer_group = ?"
+        yield Statement(sql, [int.from_bytes(source[:8]), _source_row(held.group)])
     return replace(held, source=source)
 
 

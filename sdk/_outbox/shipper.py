@@ -400,6 +400,9 @@ class Shipper:
         loop = self._engine.loop
         if not await self._is_ready(chosen, routes):
             return True
+        if topics := tenure.topics_to_compare(chosen):
+            await complete_all(map(tenure.compare_tokens, topics[:TOPICS_AT_ONCE]))
+            return True
         failures = await tenure.ship(chosen, routes, loop.time() + STORE_S)
         for failure in failures:
             await self._on_failure(*failure)
@@ -474,8 +477,6 @@ class Shipper:
             return
         if error.name in SUPERSEDED:
             self.keeper.doubt()
-            # If the database still has this round's token, a shard's higher one shows that it has lost commits.
-            await self._fence(topic)
             return
         if isinstance(error, UnknownTopic) or error.name in RETRIED:
             for row in failed:

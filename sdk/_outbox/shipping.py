@@ -15,6 +15,7 @@ row by its id and a hash, because a database may use an id again after a failove
 
 import asyncio
 import contextlib
+import logging
 import random
 from collections.abc import Collection, Generator, Mapping, Sequence
 from typing import NamedTuple
@@ -31,6 +32,8 @@ from tallymq.exceptions import TallyError, UnknownTopic
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
 
+log = logging.getLogger("tallymq")
+
 SUPERSEDED = frozenset((Error.SHIPMENT_FENCED, Error.SHIPMENT_TOO_LARGE))
 """Errors that mean that another shipper has used a higher fencing token, or the same token. The first also
 means that the cluster is in another epoch than the shipment names.
@@ -39,6 +42,8 @@ LEAP = 1 << 20
 """If a shard knows a higher token than the database, the next token exceeds the shard's by this much. The shipper of a
 copy of the database may still be raising the shard's token.
 """
+COMPARE_S = 2.0
+"""The timeout for comparing tokens. It needs the leader of shard 0, without which rows are shipped all the same."""
 
 
 class Failure(NamedTuple):
@@ -60,6 +65,9 @@ class Tenure:
         """The topics that the acquisition left out. Only another acquisition finds their unconfirmed half messages."""
         self._published = Published()
         self._has_blocked_rows = False
+        self._first_token = acquired.token
+        self._compared: set[str] = set()
+        """The topics whose shards may know this tenure's tokens, so that comparing would tell nothing."""
 
     @property
     def must_end(self) -> bool:
@@ -95,17 +103,54 @@ class Tenure:
 
         The topic's rows can be shipped after the next round, which deletes those rows. Raises TallyError.
         """
-        request = messaging_pb2.FenceSourceRequest(topic=topic, source=self.round.source, token=self.round.token)
+        await self.compare_tokens(topic)
+        reply = await self._raise_token(topic, self.round.source, self.round.token, timeout_s)
+        self._learn(reply, is_ahead=reply.token > self.round.token)
+        self._published.fenced.add(topic)
+
+    def _learn(self, reply: messaging_pb2.FenceSourceReply, *, is_ahead: bool) -> None:
+        self._published.names += reply.rows
+        self._published.time_ms = self._engine.routes.clock.deadline_ms(0)
+        if is_ahead:
+            self._published.token_min = max(self._published.token_min, reply.token + LEAP)
+
+    async def _raise_token(
+        self, topic: str, source: bytes, token: int, timeout_s: float
+    ) -> messaging_pb2.FenceSourceReply:
+        request = messaging_pb2.FenceSourceRequest(topic=topic, source=source, token=token)
         reply = messaging_pb2.FenceSourceReply()
         with contextlib.suppress(UnknownTopic):
             reply = await self._engine.cluster.call(
                 MESSAGING + "FenceSource", request, type(reply), timeout_s, waits=False
             )
-        self._published.names += reply.rows
-        self._published.time_ms = self._engine.routes.clock.deadline_ms(0)
-        if reply.token > request.token:
-            self._published.token_min = max(self._published.token_min, reply.token + LEAP)
-        self._published.fenced.add(topic)
+        return reply
+
+    def topics_to_compare(self, rows: Sequence[Row]) -> list[str]:
+        """Return the topics of a shipment that need `compare_tokens` first: its rows may have come with a backup."""
+        if self._first_token == 1:
+            return []
+        oldest = {row.outgoing.topic: row for row in reversed(rows) if row.outgoing.topic not in self._compared}
+        has_moved = self.round.source != self.round.found_source
+        due = [topic for topic, row in oldest.items() if has_moved or lost_commits.is_old(row.outgoing)]
+        self._compared |= oldest.keys() - due
+        return due
+
+    async def compare_tokens(self, topic: str) -> None:
+        """Find out whether the database has lost commits: see `lost_commits`. The next round records that."""
+        is_useful = topic not in self._compared and self._first_token > 1
+        self._compared.add(topic)
+        if not is_useful:
+            return
+        source = self.round.found_source
+        with contextlib.suppress(TallyError):
+            # The token from before the acquisition fences nobody.
+            reply = await self._raise_token(topic, source, self._first_token - 1, COMPARE_S)
+            if reply.token >= self._first_token:
+                log.warning("The outbox's database has lost commits, so rows of topic %s may be sent again", topic)
+                self._learn(reply, is_ahead=True)
+            elif source != self.round.source:
+                # A backup from before the restart has the former id, and must find a token there that it lacks.
+                await self._raise_token(topic, source, self._first_token, COMPARE_S)
 
     async def ship(self, rows: Sequence[Row], routes: Mapping[str, Sequence[int]], deadline: float) -> list[Failure]:
         """Publish rows of the latest round.

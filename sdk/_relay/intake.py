@@ -58,8 +58,10 @@ class Intake:
         self._group = group
         self._wake = wake
         self._layout: TableLayout | None = None
-        self._may_be_restored = True
-        """From the start and from each error until no row waits, the table's rows may have come with a backup."""
+        self._token: int | None = None
+        """The table's token, as this relay has last read or written it."""
+        self._may_be_restored = False
+        """From an unexpected token until no row waits, the table's rows may have come with a backup."""
         self._poll_s = POLL_S_MIN
         self._pacing = Pacing()
         self._wake_time = 0.0
@@ -89,9 +91,8 @@ class Intake:
             await asyncio.sleep(pause_s)
 
     def _failed(self, error: Exception) -> None:
-        # The table may have been altered or restored.
+        # The table may have been altered.
         self._layout = None
-        self._may_be_restored = True
         now = self._engine.loop.time()
         if self.is_up or now >= self._log_time:
             self._log_time = now + REPEAT_S
@@ -112,6 +113,8 @@ class Intake:
             self._unresolved.clear()
         holding = holding_topics(self._engine) | self._unresolved
         batch = await self._database.run_in_time(lambda _dialect: moving.read(layout, self._group, holding))
+        self._may_be_restored |= batch.token != self._token
+        self._token = batch.token
         if not batch.rows:
             self._may_be_restored &= batch.waiting > 0
             return self._idle(batch, self._engine.loop.time() - started)
@@ -127,6 +130,7 @@ class Intake:
         batch, results = replace(batch, rows=[batch.rows[at] for at in free]), [results[at] for at in free]
         if not await self._database.run_in_time(lambda _dialect: moving.move(batch, results, self._group)):
             return jitter(PAUSE_S)
+        self._token = batch.next_token
         self._wake()
         refusals = Counter(each.refusal for each in results if isinstance(each, Rejection))
         self.moved += len(results) - refusals.total()

@@ -17,7 +17,7 @@ Invariants:
 
 import secrets
 from collections.abc import Collection, Generator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import Any
 
@@ -78,6 +78,12 @@ class Batch:
     has_rejected: bool = False
     """Whether the source table has rows in tallymq_rejected."""
     epochs: Sequence[Epoch] = ()
+    random_bits: int = field(default_factory=lambda: secrets.randbits(63))
+
+    @property
+    def next_token(self) -> int:
+        """The table's token after the move of this batch."""
+        return -self.random_bits if self.layout.where else self.random_bits
 
     def encoded(self, *, may_be_restored: bool = False) -> list[Outgoing | Rejection]:
         """Return the message of each row, or why it has none."""
@@ -199,8 +205,7 @@ def move(batch: Batch, results: Sequence[Outgoing | Rejection], group: str) -> G
     layout, ids = batch.layout, [identity for identity, _values in batch.rows]
     yield from outbox.begin_watched(layout.dialect, is_durable=False)
     sql = "UPDATE tallymq_intake SET token = ? WHERE source_table = ? AND token = ?"
-    token = secrets.randbits(63) * (-1 if layout.where else 1)
-    if (yield Statement(sql, [token, layout.name, batch.token])).count != 1:
+    if (yield Statement(sql, [batch.next_token, layout.name, batch.token])).count != 1:
         yield Statement("ROLLBACK")
         return False
     rejected = [(each, result) for each, result in zip(ids, results, strict=True) if isinstance(result, Rejection)]

@@ -158,7 +158,7 @@ def _add_derived_id(message: Message, record: messaging_pb2.Record, now_ms: int)
     if derivation is not None:
         # The time binds the header to this record, so that a copy of the header on an equal message does not count.
         record.born_time_ms = now_ms
-        derivation.add_headers(message.topic, record)
+        derivation.add_headers(message.topic, record, message.delivery_time_ms)
 
 
 def stored_message(

@@ -68,6 +68,7 @@ def test_a_database_that_is_restored_elsewhere(cluster, tally, db, copies, path)
     write_old_row(db, "paid")
     backup = copies.dump(db)
     ship(cluster, db, "second")
+    ship(cluster, db, "third")
     skip_all_and_publish_shipped(tally)
 
     ship(cluster, copies.restore(backup), "new")
@@ -75,26 +76,45 @@ def test_a_database_that_is_restored_elsewhere(cluster, tally, db, copies, path)
     assert outcome(tally, cluster, path) == (["new", "shipped"], {"paid": SKIPPED_BEFORE})
 
 
-def test_a_database_that_is_restored_in_place(cluster, tally, db, path):
+@pytest.mark.parametrize("later_shipments", [[], ["third"]])
+def test_a_database_that_is_restored_in_place(cluster, tally, db, path, later_shipments):
     ship(cluster, db, "first")
     write_old_row(db, "paid")
     with contextlib.closing(sqlite3.connect(":memory:")) as backup, contextlib.closing(db.connect()) as live:
         live.backup(backup)
         ship(cluster, db, "second")
-        ship(cluster, db, "third")
+        for text in later_shipments:
+            ship(cluster, db, text)
         skip_all_and_publish_shipped(tally)
         backup.backup(live)
 
     ship(cluster, db, "new")
 
+    applied, letters = outcome(tally, cluster, path)
+    assert applied == ["new", "shipped"]
+    # The shard remembers the rows of the last shipment, which are not sent again.
+    assert letters == ({"paid": SKIPPED_BEFORE} if later_shipments else {})
+
+
+def test_a_backup_from_before_a_move_of_the_database(cluster, tally, db, copies, path):
+    ship(cluster, db, "first")
+    write_old_row(db, "paid")
+    backup = copies.dump(db)
+    ship(cluster, copies.restore(backup), "second")
+    skip_all_and_publish_shipped(tally)
+
+    ship(cluster, copies.restore(backup), "new")
+
     assert outcome(tally, cluster, path) == (["new", "shipped"], {"paid": SKIPPED_BEFORE})
 
 
-@pytest.mark.parametrize("has_shipped", [False, True])
-def test_a_row_that_has_only_waited_during_a_skip_is_applied(cluster, tally, db, path, has_shipped):
-    if has_shipped:
+@pytest.mark.parametrize("history", ["is new", "has shipped", "has moved"])
+def test_a_row_that_has_only_waited_during_a_skip_is_applied(cluster, tally, db, copies, path, history):
+    if history != "is new":
         ship(cluster, db, "first")
     write_old_row(db, "paid")
+    if history == "has moved":
+        db = copies.restore(copies.dump(db))
     tally.publish("orders", "unwanted", key="other")
     tally.admin.reset_group("shop", "orders", to="latest")
 
@@ -122,3 +142,24 @@ def test_a_relays_table(cluster, tally, db, copies, path, start):
     relay(copies.restore(backup), "new")
 
     assert outcome(tally, cluster, path) == (["new", "shipped"], {"paid": SKIPPED_BEFORE})
+
+
+def test_a_relay_that_runs_through_the_restore(cluster, tally, db, path, start):
+    def wait_for_relay():
+        wait_for("the relay", lambda: not db.count("tallymq_messages") + db.count("tallymq_outbox"), WAIT_S)
+
+    start(cluster.addresses, "--group", GROUP)
+    db.do(INSERT + "('orders', 'first', 'first')")
+    wait_for_relay()
+    with contextlib.closing(sqlite3.connect(":memory:")) as backup, contextlib.closing(db.connect()) as live:
+        live.backup(backup)
+        for each in (backup, live):
+            with each:
+                each.execute(INSERT + "('orders', 'order', 'paid')")
+                each.execute("UPDATE tallymq_messages SET created_at = '2026-01-01 10:00:00'")
+        wait_for_relay()
+        skip_all_and_publish_shipped(tally)
+        backup.backup(live)
+    wait_for_relay()
+
+    assert outcome(tally, cluster, path) == (["shipped"], {"paid": SKIPPED_BEFORE})
