@@ -235,7 +235,7 @@ class CheckedMessage(_message.Message):
     def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ...) -> None: ...
 
 class ClaimGroupRequest(_message.Message):
-    __slots__ = ("topic", "consumer_group", "database", "is_fresh", "token", "wait_ms", "filter_mark")
+    __slots__ = ("topic", "consumer_group", "database", "is_fresh", "token", "wait_ms", "filter_mark", "tags", "where")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
@@ -243,6 +243,8 @@ class ClaimGroupRequest(_message.Message):
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     FILTER_MARK_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
+    WHERE_FIELD_NUMBER: _ClassVar[int]
     topic: str
     consumer_group: str
     database: InboxDatabase
@@ -250,7 +252,9 @@ class ClaimGroupRequest(_message.Message):
     token: bytes
     wait_ms: int
     filter_mark: str
-    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., database: _Optional[_Union[InboxDatabase, _Mapping]] = ..., is_fresh: bool = ..., token: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., filter_mark: _Optional[str] = ...) -> None: ...
+    tags: str
+    where: str
+    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., database: _Optional[_Union[InboxDatabase, _Mapping]] = ..., is_fresh: bool = ..., token: _Optional[bytes] = ..., wait_ms: _Optional[int] = ..., filter_mark: _Optional[str] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ...) -> None: ...
 
 class InboxDatabase(_message.Message):
     __slots__ = ("dialect", "name", "id", "servers", "instance")

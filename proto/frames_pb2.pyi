@@ -188,7 +188,7 @@ class SubscribeReply(_message.Message):
     def __init__(self, correlation: _Optional[int] = ..., delivery: _Optional[_Union[Delivery, _Mapping]] = ..., lease: _Optional[_Union[_messaging_pb2.LeaseReply, _Mapping]] = ..., refusal: _Optional[_Union[_messaging_pb2.Refusal, _Mapping]] = ..., more_deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., open_leases: _Optional[_Iterable[_Union[_messaging_pb2.LeasedRange, _Mapping]]] = ..., heartbeat: bool = ..., handler_conflict: _Optional[_Union[_messaging_pb2.HandlerConflict, _Mapping]] = ...) -> None: ...
 
 class Delivery(_message.Message):
-    __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "last_attempt", "inherited_time_ms", "skip_horizon_time_ms", "skip_horizon_source", "is_rerun", "origin")
+    __slots__ = ("topic", "queue", "first_offset", "count", "attempt", "lease", "lease_until_ms", "instance", "sequence", "positions", "first_position", "visible_time_ms", "crc32c", "records", "ordered_by_key", "suspect", "refundable", "replay_epoch", "redriven", "repair_time_ms", "skip_held", "last_attempt", "inherited_time_ms", "skip_horizon_time_ms", "skip_horizon_source", "is_rerun", "filter_horizon_time_ms", "origin")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -215,6 +215,7 @@ class Delivery(_message.Message):
     SKIP_HORIZON_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     SKIP_HORIZON_SOURCE_FIELD_NUMBER: _ClassVar[int]
     IS_RERUN_FIELD_NUMBER: _ClassVar[int]
+    FILTER_HORIZON_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     topic: str
     queue: int
@@ -242,8 +243,9 @@ class Delivery(_message.Message):
     skip_horizon_time_ms: int
     skip_horizon_source: int
     is_rerun: bool
+    filter_horizon_time_ms: int
     origin: str
-    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[bytes] = ..., ordered_by_key: bool = ..., suspect: bool = ..., refundable: bool = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., repair_time_ms: _Optional[int] = ..., skip_held: bool = ..., last_attempt: bool = ..., inherited_time_ms: _Optional[int] = ..., skip_horizon_time_ms: _Optional[int] = ..., skip_horizon_source: _Optional[int] = ..., is_rerun: bool = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., attempt: _Optional[int] = ..., lease: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., instance: _Optional[int] = ..., sequence: _Optional[int] = ..., positions: _Optional[_Iterable[int]] = ..., first_position: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., crc32c: _Optional[int] = ..., records: _Optional[bytes] = ..., ordered_by_key: bool = ..., suspect: bool = ..., refundable: bool = ..., replay_epoch: _Optional[int] = ..., redriven: bool = ..., repair_time_ms: _Optional[int] = ..., skip_held: bool = ..., last_attempt: bool = ..., inherited_time_ms: _Optional[int] = ..., skip_horizon_time_ms: _Optional[int] = ..., skip_horizon_source: _Optional[int] = ..., is_rerun: bool = ..., filter_horizon_time_ms: _Optional[int] = ..., origin: _Optional[str] = ...) -> None: ...
 
 class FetchReply(_message.Message):
     __slots__ = ("deliveries",)

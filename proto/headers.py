@@ -40,6 +40,8 @@ UNRECORDED = " (not recorded in the inbox)"
 """Ends the reason of a dead letter that has no dead-letter rows. The state machine knows this text too."""
 UNREAD_FILTER_MARK = "unread"
 """What a consumer states in place of its filter mark until it has read that from its inbox."""
+BEFORE_ANY_HORIZON_MS = 1
+"""The returning time of a message that an earlier filter may have excluded, and the least horizon of its delivery."""
 _NUMBER = re.compile(r"[0-9a-f]{32}")
 
 
@@ -58,6 +60,8 @@ class _Times(Protocol):
     def replay_epoch(self) -> int: ...
     @property
     def is_rerun(self) -> bool: ...
+    @property
+    def filter_horizon_time_ms(self) -> int: ...
 
 
 def header_of(record: messaging_pb2.Record, name: str) -> str:
@@ -101,21 +105,25 @@ def returning_time_ms(delivery: _Times, record: messaging_pb2.Record, first_copy
         return 0
     # The cluster knows what the group has skipped of the messages before its own horizon, and still delivers this one.
     is_wanted = delivery.visible_time_ms <= delivery.skip_horizon_time_ms
-    return first_copy_ms or (delivery.visible_time_ms if delivery.inherited_time_ms and not is_wanted else 0)
+    time_ms = first_copy_ms or (delivery.visible_time_ms if delivery.inherited_time_ms and not is_wanted else 0)
+    return BEFORE_ANY_HORIZON_MS if 0 < time_ms <= delivery.filter_horizon_time_ms else time_ms
 
 
 def may_be_lost(delivery: _Times, record: messaging_pb2.Record) -> bool:
     """Return whether a shipper has resent the record, so that the horizons of the delivery's source do not apply."""
-    return bool(delivery.skip_horizon_source and record.may_be_lost)
+    may_be_filtered = record.first_copy_time_ms <= delivery.filter_horizon_time_ms
+    return bool(delivery.skip_horizon_source and record.may_be_lost and not may_be_filtered)
 
 
 def rerun_time_ms(delivery: _Times, record: messaging_pb2.Record) -> int:
     """Return the earliest time of a first run, if a handler may have run in commits that its database has lost.
 
-    That holds for a message that the group had before a reset, and for a copy from a sender that may have lost commits:
-    the two may share a database. A resend mostly brings what the cluster lost before any handler got it.
+    That holds for a message that the group had before a reset, and for a copy from an outbox that has lost commits: the
+    two may share a database. A resend mostly brings what the cluster lost before any handler got it. A handler's
+    message does not pass its time on, or a job that schedules itself would seem a copy for ever.
     """
-    from_sender_ms = 0 if record.may_be_lost else record.first_copy_time_ms
+    is_from_outbox = record.first_copy_time_ms and not record.may_be_lost and not header_of(record, DERIVED_HEADER)
+    from_sender_ms = record.first_copy_time_ms if is_from_outbox else 0
     return from_sender_ms or (delivery.visible_time_ms if delivery.is_rerun else 0)
 
 

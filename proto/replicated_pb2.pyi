@@ -1091,7 +1091,7 @@ class PutTopicPolicy(_message.Message):
     def __init__(self, name: _Optional[str] = ..., policy: _Optional[_Union[TopicPolicy, _Mapping]] = ..., remove: bool = ...) -> None: ...
 
 class GroupOptions(_message.Message):
-    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms", "holds_messages", "max_rate_per_hour", "left_ms", "filter_setter", "inherited_filter_ms", "database_exclusions")
+    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms", "holds_messages", "max_rate_per_hour", "left_ms", "filter_setter", "inherited_filter_ms", "database_exclusions", "mirrored_until_ms")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1105,6 +1105,7 @@ class GroupOptions(_message.Message):
     FILTER_SETTER_FIELD_NUMBER: _ClassVar[int]
     INHERITED_FILTER_MS_FIELD_NUMBER: _ClassVar[int]
     DATABASE_EXCLUSIONS_FIELD_NUMBER: _ClassVar[int]
+    MIRRORED_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     paused: bool
     expires_after_ms: int
@@ -1118,7 +1119,8 @@ class GroupOptions(_message.Message):
     filter_setter: int
     inherited_filter_ms: int
     database_exclusions: _containers.RepeatedCompositeFieldContainer[DatabaseExclusion]
-    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., holds_messages: bool = ..., max_rate_per_hour: _Optional[int] = ..., left_ms: _Optional[int] = ..., filter_setter: _Optional[int] = ..., inherited_filter_ms: _Optional[int] = ..., database_exclusions: _Optional[_Iterable[_Union[DatabaseExclusion, _Mapping]]] = ...) -> None: ...
+    mirrored_until_ms: int
+    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., holds_messages: bool = ..., max_rate_per_hour: _Optional[int] = ..., left_ms: _Optional[int] = ..., filter_setter: _Optional[int] = ..., inherited_filter_ms: _Optional[int] = ..., database_exclusions: _Optional[_Iterable[_Union[DatabaseExclusion, _Mapping]]] = ..., mirrored_until_ms: _Optional[int] = ...) -> None: ...
 
 class DatabaseExclusion(_message.Message):
     __slots__ = ("name", "id", "own_name", "own_id")

@@ -11,7 +11,7 @@ import (
 // unreadFilterMark is what a consumer states until it has read its mark.
 const unreadFilterMark = "unread"
 
-// filterMark keeps a record of an operator's filter in the inbox, so that the broker can tell if a restore has lost
+// filterMark keeps a record of the group's filter in the inbox, so that the broker can tell if a restore has lost
 // that filter.
 type filterMark struct {
 	db    *database

@@ -48,6 +48,9 @@ func (in *inbox[Tx]) isSkipped(ctx context.Context, m *Delivery) (bool, error) {
 	queue := int64(m.Queue)
 	source := int64(m.batch.SkipHorizonSource)
 	returningMs := m.returningMs()
+	if returningMs != 0 && returningMs <= m.batch.FilterHorizonTimeMs {
+		return true, nil
+	}
 	if returningMs == 0 && m.batch.SkipHorizonTimeMs == 0 {
 		return false, nil
 	}

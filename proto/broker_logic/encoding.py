@@ -111,6 +111,7 @@ def delivery_message(delivered: Delivered) -> frames_pb2.Delivery:
         skip_horizon_time_ms=delivered.skip_horizon_time_ms,
         skip_horizon_source=delivered.skip_horizon_source,
         is_rerun=delivered.is_rerun,
+        filter_horizon_time_ms=delivered.filter_horizon_time_ms,
     )
     if (mark := delivered.redrive) is not None:
         message.redriven, message.repair_time_ms, message.skip_held = True, mark.repair_ms, mark.skip_held

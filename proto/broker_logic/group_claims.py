@@ -22,6 +22,7 @@ from tallymq.proto.broker_logic.database_relations import Database, Heartbeats, 
 from tallymq.proto.broker_logic.database_rivals import KEPT_MS, RETURN_MS, Rivals
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filter_marks import KnownFilter, check_mark, known_filter
+from tallymq.proto.broker_logic.filters import Filter, filter_of
 from tallymq.proto.broker_logic.handler_conflicts import CONFLICTS_MAX, printable
 from tallymq.proto.broker_logic.validation import (
     LIMIT_MAX,
@@ -57,6 +58,7 @@ class Claim(Struct, frozen=True):
     is_fresh: bool = False
     token: bytes = b""
     filter_mark: str = ""
+    filter: Filter | None = None
 
 
 class Verdict(Struct, frozen=True):
@@ -88,7 +90,9 @@ class _Token(Struct, frozen=True):
     rank_ms: int | None = None
     senior: Database | None = None
     """The database in whose favor the consumer's database is excluded."""
-    filter_mark: str = ""
+    filter_time_ms: int = 0
+    stated_mark: str = ""
+    """These two are what the reply's filter mark follows from."""
 
 
 @dataclass
@@ -139,6 +143,14 @@ class _Group:
         """Return what is wrong for the consumers on any database."""
         return {self.rivals.problem(each, self.name, self.topic, now_ms) for each in self.rivals.live(now_ms)} - {""}
 
+    def read_filter(self, known: KnownFilter) -> None:
+        """Take the group's filter, and wake the open calls if an operator has changed it."""
+        if known.time_ms != self.filter.time_ms:
+            self.wake()
+        self.filter = known
+        if not known.lacks(self.lost_mark):
+            self.lost_mark = ""
+
     def conflict(self, now_ms: int) -> DatabaseConflict | None:
         """Return one problem for the cluster's health."""
         if (len(self.rivals.stays) > 1 or self.rivals.exclusions) and (problems := self.problems(now_ms)):
@@ -161,6 +173,7 @@ class OpenClaim:
         self._group = group
         self._told = told
         self._filter_mark = claim.filter_mark
+        self._filter_in_code = claim.filter
         if self._filter_problem():
             group.lost_mark = claim.filter_mark
         self._is_answered = False
@@ -212,7 +225,7 @@ class OpenClaim:
             must_wait=is_filter_lost or self._stay.waits_for is not None,
             problem=self._problem(now_ms),
             identify_again=has_timed_out or self._must_confirm(now_ms),
-            filter_mark=self._group.filter.mark,
+            filter_mark=self._next_mark(now_ms),
             is_filter_lost=is_filter_lost,
         )
 
@@ -231,14 +244,23 @@ class OpenClaim:
             zlib.crc32(self._problem(now_ms).encode()),
             rank_ms=None if stay.rank_ms == math.inf else int(stay.rank_ms),
             senior=stay.waits_for if stay.is_excluded else None,
-            filter_mark=self._group.filter.mark,
+            filter_time_ms=self._group.filter.time_ms,
+            stated_mark=self._filter_mark,
         )
 
     def _problem(self, now_ms: int) -> str:
         group = self._group
         return self._filter_problem() or group.rivals.problem(self._stay, group.name, group.topic, now_ms)
 
+    def _next_mark(self, now_ms: int) -> str:
+        """A mark builds on the former one, so a consumer gets none before it has read that."""
+        if self._filter_mark == UNREAD_FILTER_MARK:
+            return ""
+        return self._group.filter.mark_with_code(self._filter_mark, self._filter_in_code, now_ms)
+
     def _filter_problem(self) -> str:
+        if self._filter_in_code is not None:
+            return ""
         return self._group.filter.problem(self._group.name, self._group.topic, self._filter_mark)
 
     def _must_confirm(self, now_ms: int) -> bool:
@@ -315,17 +337,15 @@ class GroupClaims:
         self._groups[group, topic] = found
         info = self._find_group(group)
         found.read(info, now_ms)
-        found.filter = known_filter(info, group, topic, self._metadata())
+        found.read_filter(known_filter(info, group, topic, self._metadata()))
         return found
 
     def group_changed(self, group: str) -> None:
         """Wake the open calls of each topic on which an operator has changed a group's filter."""
         info = self._find_group(group)
         for options in info.options if info else ():
-            found = self._groups.get((group, options.topic))
-            if found is not None and found.filter.time_ms != options.inherited_filter_ms:
-                found.filter = known_filter(info, group, options.topic, self._metadata())
-                found.wake()
+            if (found := self._groups.get((group, options.topic))) is not None:
+                found.read_filter(known_filter(info, group, options.topic, self._metadata()))
 
     def _forget_idle(self, now_ms: int) -> None:
         while self._groups:
@@ -370,7 +390,8 @@ def claim_of(request: broker_pb2.ClaimGroupRequest) -> Claim:
     check_database(given.id, given.instance)
     servers = tuple(Heartbeats(each.row, each.first_time_ms, each.last_time_ms) for each in given.servers)
     database = Database(given.dialect, given.name, given.id + given.instance)
-    return Claim(database, servers, request.is_fresh, request.token, request.filter_mark)
+    in_code = filter_of(request.tags, request.where)
+    return Claim(database, servers, request.is_fresh, request.token, request.filter_mark, in_code)
 
 
 def verdict_message(verdict: Verdict) -> broker_pb2.ClaimGroupReply:

@@ -10,6 +10,7 @@ from tallymq.proto.broker_logic.filters import Filter, filter_of
 from tallymq.proto.broker_logic.limits import RATE_MAX
 from tallymq.proto.broker_logic.validation import check_name, check_optional_name, check_range
 from tallymq.proto.rates import rate_per_second
+from tallymq.txn.consumption.group_options import settings_of
 from tallymq.txn.consumption.provisional import held_topics
 from tallymq.txn.model.commands import UpdateGroup
 from tallymq.txn.model.types import GroupOptions
@@ -59,10 +60,7 @@ def check_update(update: UpdateGroup) -> None:
 
 def options_fields(options: tuple[GroupOptions, ...]) -> dict[str, Any]:
     """Return the fields of a `Group` message that hold its options."""
-    visible = [
-        replace(each, holds_messages=False, left_ms=0, inherited_filter_ms=0, database_exclusions=())
-        for each in options
-    ]
+    visible = [replace(settings_of(each), holds_messages=False) for each in options]
     shown = {each.topic: each for each in visible if each != GroupOptions(each.topic)}
     of_group = shown.pop("", None)
     return {

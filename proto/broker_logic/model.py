@@ -165,6 +165,7 @@ class Delivered(Struct, frozen=True):
     skip_horizon_time_ms: int = 0
     skip_horizon_source: int = 0
     is_rerun: bool = False
+    filter_horizon_time_ms: int = 0
 
 
 class SessionOptions(Struct, frozen=True):

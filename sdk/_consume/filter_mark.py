@@ -1,7 +1,7 @@
-"""Keeps a record of an operator's filter in the inbox, so that the broker can tell if a restore has lost that filter.
+"""Keeps a record of the group's filter in the inbox, so that the broker can tell if a restore has lost that filter.
 
-A *filter mark* is 19 digits from the broker. Its row belongs to no group, so no pruner and no check for a rename reads
-it. The row's id is a hash of the group and the topic, and then the mark.
+A *filter mark* is 24 hex digits from the broker. Its row belongs to no group, so no pruner and no check for a rename
+reads it. The row's id is a hash of the group and the topic, and then the mark.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from tallymq._base.tasks import end_tasks
 from tallymq._consume.inbox_identity import LOOK_S_MAX
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import BackgroundSql
-from tallymq._db.steps import Rows, Statement, begin, text
+from tallymq._db.steps import Plain, Rows, Statement, begin, text
 from tallymq._db.tables import is_inbox_closed
 from tallymq._inbox.dead_letter_rows import Place
 from tallymq._inbox.rows import InboxRows
@@ -21,7 +21,7 @@ from tallymq.proto.headers import UNREAD_FILTER_MARK
 
 log = logging.getLogger("tallymq")
 
-_HASH_DIGITS = 13
+_HASH_DIGITS = 8
 _SELECT = (
     "SELECT message_id FROM tallymq_inbox WHERE consumer_group = '' AND message_id BETWEEN ? AND ? "
     "ORDER BY message_id DESC LIMIT 1"
@@ -35,9 +35,8 @@ class FilterMark:
         self._group = spec.group
         self._sql = sql
         self._prefix = hashlib.sha256(f"{spec.group} {spec.topic}:filter".encode()).hexdigest()[:_HASH_DIGITS]
-        # A consumer that states a filter brings it back itself.
-        self._is_kept = can_be_lost and not (spec.tags or spec.where)
-        self._stored = None if self._is_kept else ""
+        self._can_be_lost = can_be_lost
+        self._stored = None if can_be_lost else ""
         """The highest mark in the inbox, or None until that has been read."""
         self._told = ""
         self._exchanging: asyncio.Task[None] | None = None
@@ -49,7 +48,7 @@ class FilterMark:
 
     def learn(self, mark: str) -> None:
         """Take the mark of a reply."""
-        if self._is_kept:
+        if self._can_be_lost:
             self._told = max(self._told, mark)
 
     async def exchange(self) -> None:
@@ -61,20 +60,25 @@ class FilterMark:
 
     async def _exchange(self, told: str) -> None:
         try:
-            self._stored = await self._sql.run_in_time(lambda dialect: self._store_and_read(dialect, told))
+            if self._stored is None:
+                self._stored = await self._sql.run_in_time(self._read)
+            if told > self._stored:
+                await self._sql.run_in_time(lambda dialect: self._store(dialect, told))
+                self._stored = told
         except Exception as error:  # noqa: BLE001 - after any driver error, the next claim tries again
             level = logging.WARNING if told else logging.INFO
             log.log(level, "The inbox cannot record the filter of group %s: %s", self._group, type(error).__name__)
-            if is_inbox_closed(error):
-                self._stored = told
+            if self._stored is None and is_inbox_closed(error):
+                self._stored = ""
 
-    def _store_and_read(self, dialect: str, told: str) -> Generator[Statement, Rows, str]:
-        if told:
-            yield from begin(dialect)
-            yield from InboxRows("").insert(dialect, [(self._prefix + told, Place("", 0))])
-            yield Statement("COMMIT")
-        found = yield Statement(_SELECT, [self._prefix.ljust(32, "0"), self._prefix.ljust(32, "9")])
+    def _read(self, _dialect: str) -> Generator[Statement, Rows, str]:
+        found = yield Statement(_SELECT, [self._prefix.ljust(32, "0"), self._prefix.ljust(32, "f")])
         return text(found.rows[0][0])[_HASH_DIGITS:] if found.rows else ""
+
+    def _store(self, dialect: str, mark: str) -> Plain:
+        yield from begin(dialect)
+        yield from InboxRows("").insert(dialect, [(self._prefix + mark, Place("", 0))])
+        yield Statement("COMMIT")
 
     async def close(self) -> None:
         """Stop an exchange."""

@@ -50,6 +50,7 @@ class GroupClaim:
         self._cluster = cluster
         self._group = spec.group
         self._topic = spec.topic
+        self._spec = spec
         self._identity = identity
         self.filter_mark = FilterMark(spec, identity.background_sql, can_be_lost=cluster.settings.transport.has_nodes)
         self._active = active
@@ -136,6 +137,8 @@ class GroupClaim:
             token=self._reply.token,
             wait_ms=wait_ms,
             filter_mark=self.filter_mark.value,
+            tags=self._spec.tags,
+            where=self._spec.where,
         )
         channel = self._cluster.channels.of(self._address())
         try:

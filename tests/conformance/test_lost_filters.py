@@ -5,6 +5,8 @@ import pytest
 from tests.conformance.libraries import LIBRARIES
 from tests.conformance.sites import IN_THE_SOAK, site
 from tests.support.restores import restore
+from tests.support.sdk.keeping import shop_of
+from tests.support.waiting import WAIT_S, wait_for
 
 pytestmark = pytest.mark.needs_postgres
 MARKS = "SELECT message_id FROM tallymq_inbox WHERE consumer_group = ''"
@@ -81,16 +83,72 @@ def test_a_filter_that_is_in_the_backup_needs_no_operator(library, stack, databa
     rig.expect_handled("paid")
 
 
-def test_the_second_site_waits_for_a_filter_that_its_mirror_has_not_copied(stack, database, tmp_path):
+@pytest.mark.parametrize("library", ["Python", *IN_THE_SOAK])
+@pytest.mark.parametrize("paid_is", ["in the backup", pytest.param("resent", marks=pytest.mark.soak)])
+def test_what_an_earlier_filter_has_excluded_sets_no_key_back(library, paid_is, stack, database, tmp_path):
+    cluster, rig = site(stack, tmp_path, "paris", library, database)
+    shop = stack.enter_context(shop_of(cluster.url, rig.broker.incoming))
+    set_filter(rig, "shipped")
+    if paid_is == "resent":
+        rig.broker.admin.create_backup(tmp_path / "backups")
+    for tag in ("paid", "shipped"):
+        shop.send({"label": tag}, key="order", tag=tag)
+    if paid_is == "in the backup":
+        rig.broker.admin.create_backup(tmp_path / "backups")
+    rig.start(node=cluster.addresses)
+    rig.drain()
+    set_filter_while_running(rig, "*")
+    restore(cluster, tmp_path / "backups")
+
+    wait_until_it_waits(rig)
+    rig.wait_for("the resend", lambda: rig.broker.lag() == (2 if paid_is == "resent" else 4))
+    set_filter(rig, "*")
+    rig.drain()
+
+    rig.expect_handled("shipped", dead=("paid",))
+
+
+def test_nor_does_it_after_the_reset_of_a_failover(stack, database, tmp_path):
     paris, first = site(stack, tmp_path, "paris", "Python", database)
     tokyo, second = site(stack, tmp_path, "tokyo", "Python", database)
+    broker = second.broker
+    set_filter(first, "shipped")
+    broker.admin.create_mirror("other", servers=paris.addresses, topics=[broker.incoming], groups=[broker.group])
+    for tag in ("paid", "shipped"):
+        first.broker.tally.publish(broker.incoming, {"label": tag}, key="order", tag=tag)
     first.start(node=paris.addresses)
-    set_filter_while_running(first, "paid")
+    first.drain()
+    set_filter_while_running(first, "*")
     first.stop()
+    wait_for(
+        "the copies",
+        lambda: sum(each.end_offset for each in broker.admin.describe_group(broker.group).queues) == 2,
+        WAIT_S,
+    )
+    wait_for("the position", lambda: not broker.lag(), WAIT_S)
+    paris.nodes[0].kill()
+
+    broker.admin.reset_group(broker.group, broker.incoming, to="earliest")
+    set_filter(second, "*")
+    second.start(node=tokyo.addresses)
+    second.drain()
+
+    second.expect_handled("shipped", dead=("paid",))
+
+
+@pytest.mark.parametrize("is_mirror_deleted", [False, True])
+def test_the_second_site_waits_for_a_filter_that_was_not_copied(is_mirror_deleted, stack, database, tmp_path):
+    paris, first = site(stack, tmp_path, "paris", "Python", database)
+    tokyo, second = site(stack, tmp_path, "tokyo", "Python", database)
     broker = second.broker
     link = first.broker_link
     broker.admin.create_mirror("other", servers=link.proxy.address, topics=[broker.incoming], groups=[broker.group])
-    paris.nodes[0].kill()
+    link.refuse()
+    first.start(node=paris.addresses)
+    set_filter_while_running(first, "paid")
+    first.stop()
+    if is_mirror_deleted:
+        broker.admin.delete_mirror("other")
     send_paid_and_cancelled(second)
 
     second.start(node=tokyo.addresses)

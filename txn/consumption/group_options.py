@@ -98,7 +98,12 @@ def _is_only_departure(options: GroupOptions) -> bool:
 
 def has_settings(options: GroupOptions) -> bool:
     """Return whether options hold more than the broker's own records, such as the time of a departure."""
-    return replace(options, left_ms=0, inherited_filter_ms=0, database_exclusions=()) != GroupOptions(options.topic)
+    return settings_of(options) != GroupOptions(options.topic)
+
+
+def settings_of(options: GroupOptions) -> GroupOptions:
+    """Return options without the broker's own records."""
+    return replace(options, left_ms=0, inherited_filter_ms=0, database_exclusions=(), mirrored_until_ms=0)
 
 
 def _exists(draft: Draft, topic: str) -> bool:

@@ -194,6 +194,8 @@ class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
     """When the filter that consumers inherit was last set or removed. Between mirrored sites, the later change wins."""
     database_exclusions: tuple[DatabaseExclusion, ...] = ()
     """For one topic only, oldest first. The metadata leader sets them, and clients do not see them."""
+    mirrored_until_ms: int = 0
+    """For the whole group only: when the last mirror that copied its filters was deleted. Clients do not see it."""
 
 
 class Reset(Struct, frozen=True):

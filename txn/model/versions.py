@@ -186,6 +186,7 @@ TABLE = (
     Since(21, Reset, "include_overtaken"),
     Since(21, Reset, "spares_unread"),
     Since(21, GroupOptions, "database_exclusions"),
+    Since(21, GroupOptions, "mirrored_until_ms"),
     Since(21, Checkpoint, "idle_time_ms"),
 )
 

@@ -77,6 +77,12 @@ def last_reset_ms(view: View, group: str, topic_id: int, number: int) -> int:
     return 0 if cursor is None else cursor.reset_ms
 
 
+def reached_offset(view: View, group: str, topic_id: int, number: int) -> int:
+    """Return how far a group had got on a queue before its last reset; 0 if it had none."""
+    _, cursor = _cursor(reading(view), group, topic_id, number)
+    return 0 if cursor is None else cursor.reached_offset or 0
+
+
 def _cursor(draft: Draft, name: str, topic_id: int, number: int) -> tuple[bytes, CursorState | None]:
     group = present(draft, name)
     if isinstance(group, Rejection):

@@ -1384,7 +1384,9 @@ type ClaimGroupRequest struct {
 	IsFresh       bool                   `protobuf:"varint,4,opt,name=is_fresh,json=isFresh,proto3" json:"is_fresh,omitempty"`         // The consumer has found `database`, as a primary, since it got `token`.
 	Token         []byte                 `protobuf:"bytes,5,opt,name=token,proto3" json:"token,omitempty"`                             // From the last reply; empty in a consumer's first call.
 	WaitMs        uint32                 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`            // How long to wait for a change. Up to 60,000; default: do not wait.
-	FilterMark    string                 `protobuf:"bytes,7,opt,name=filter_mark,json=filterMark,proto3" json:"filter_mark,omitempty"` // As in ReceiveRequest.
+	FilterMark    string                 `protobuf:"bytes,7,opt,name=filter_mark,json=filterMark,proto3" json:"filter_mark,omitempty"` // These three are as in ReceiveRequest.
+	Tags          string                 `protobuf:"bytes,8,opt,name=tags,proto3" json:"tags,omitempty"`
+	Where         string                 `protobuf:"bytes,9,opt,name=where,proto3" json:"where,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1464,6 +1466,20 @@ func (x *ClaimGroupRequest) GetWaitMs() uint32 {
 func (x *ClaimGroupRequest) GetFilterMark() string {
 	if x != nil {
 		return x.FilterMark
+	}
+	return ""
+}
+
+func (x *ClaimGroupRequest) GetTags() string {
+	if x != nil {
+		return x.Tags
+	}
+	return ""
+}
+
+func (x *ClaimGroupRequest) GetWhere() string {
+	if x != nil {
+		return x.Where
 	}
 	return ""
 }
@@ -1611,7 +1627,7 @@ type ClaimGroupReply struct {
 	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`                                   // For the log and for health. It may be set without `must_wait`.
 	IdentifyAgain bool                   `protobuf:"varint,3,opt,name=identify_again,json=identifyAgain,proto3" json:"identify_again,omitempty"` // Ask the database who it is before the next call.
 	Token         []byte                 `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`                                       // Opaque.
-	FilterMark    string                 `protobuf:"bytes,5,opt,name=filter_mark,json=filterMark,proto3" json:"filter_mark,omitempty"`           // 19 digits for an operator's last change of the group's filter. Keep the highest.
+	FilterMark    string                 `protobuf:"bytes,5,opt,name=filter_mark,json=filterMark,proto3" json:"filter_mark,omitempty"`           // 24 hex digits for the last change of the group's filter. Keep the highest.
 	IsFilterLost  bool                   `protobuf:"varint,6,opt,name=is_filter_lost,json=isFilterLost,proto3" json:"is_filter_lost,omitempty"`  // `problem` is about a change of the filter that the cluster lacks.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2737,7 +2753,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\vcompression\x18\a \x01(\tR\vcompression\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf2\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9c\x02\n" +
 	"\x11ClaimGroupRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12%\n" +
 	"\x0econsumer_group\x18\x02 \x01(\tR\rconsumerGroup\x125\n" +
@@ -2746,7 +2762,9 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x05token\x18\x05 \x01(\fR\x05token\x12\x17\n" +
 	"\await_ms\x18\x06 \x01(\rR\x06waitMs\x12\x1f\n" +
 	"\vfilter_mark\x18\a \x01(\tR\n" +
-	"filterMark\"\xa1\x01\n" +
+	"filterMark\x12\x12\n" +
+	"\x04tags\x18\b \x01(\tR\x04tags\x12\x14\n" +
+	"\x05where\x18\t \x01(\tR\x05where\"\xa1\x01\n" +
 	"\rInboxDatabase\x12\x18\n" +
 	"\adialect\x18\x01 \x01(\tR\adialect\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +

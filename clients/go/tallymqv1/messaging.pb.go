@@ -3584,7 +3584,7 @@ type SubscribeStart struct {
 	// The work that this consumer does, the same on all its streams. A consumer that sets it must read
 	// SubscribeReply.handler_conflict. A consumer without it is compared with no other.
 	Handler *Handler `protobuf:"bytes,14,opt,name=handler,proto3" json:"handler,omitempty"`
-	// As ReceiveRequest.filter_mark in broker.proto. Replace the stream when the mark changes. [text, 0 to 19 bytes]
+	// As ReceiveRequest.filter_mark in broker.proto. Replace the stream when the mark changes. [text, 0 to 24 bytes]
 	FilterMark    string `protobuf:"bytes,16,opt,name=filter_mark,json=filterMark,proto3" json:"filter_mark,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4173,6 +4173,9 @@ type Delivery struct {
 	SkipHorizonSource uint32 `protobuf:"varint,25,opt,name=skip_horizon_source,json=skipHorizonSource,proto3" json:"skip_horizon_source,omitempty"`
 	// Whether the group has had these messages before a reset. What their handlers publish may then be copies.
 	IsRerun bool `protobuf:"varint,26,opt,name=is_rerun,json=isRerun,proto3" json:"is_rerun,omitempty"`
+	// Like a skip horizon of another source, for these messages only: an earlier filter may have excluded messages up to
+	// this time; 0 = none. It comes from SubscribeStart.filter_mark. [Unix ms, 0 to 2^63 - 1]
+	FilterHorizonTimeMs int64 `protobuf:"varint,27,opt,name=filter_horizon_time_ms,json=filterHorizonTimeMs,proto3" json:"filter_horizon_time_ms,omitempty"`
 	// The cluster that a mirror copied these messages from, with their ids; empty if they were published here. No
 	// producer can set it. [name, 0 to 63 bytes]
 	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`
@@ -4390,6 +4393,13 @@ func (x *Delivery) GetIsRerun() bool {
 		return x.IsRerun
 	}
 	return false
+}
+
+func (x *Delivery) GetFilterHorizonTimeMs() int64 {
+	if x != nil {
+		return x.FilterHorizonTimeMs
+	}
+	return 0
 }
 
 func (x *Delivery) GetOrigin() string {
@@ -6213,7 +6223,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"openLeases\x12\x1c\n" +
 	"\theartbeat\x18\b \x01(\bR\theartbeat\x12F\n" +
 	"\x10handler_conflict\x18\a \x01(\v2\x1b.tallymq.v1.HandlerConflictR\x0fhandlerConflictB\a\n" +
-	"\x05reply\"\xfb\x06\n" +
+	"\x05reply\"\xb0\a\n" +
 	"\bDelivery\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12!\n" +
@@ -6243,7 +6253,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x11inherited_time_ms\x18\x17 \x01(\x03R\x0finheritedTimeMs\x12/\n" +
 	"\x14skip_horizon_time_ms\x18\x18 \x01(\x03R\x11skipHorizonTimeMs\x12.\n" +
 	"\x13skip_horizon_source\x18\x19 \x01(\rR\x11skipHorizonSource\x12\x19\n" +
-	"\bis_rerun\x18\x1a \x01(\bR\aisRerun\x12\x17\n" +
+	"\bis_rerun\x18\x1a \x01(\bR\aisRerun\x123\n" +
+	"\x16filter_horizon_time_ms\x18\x1b \x01(\x03R\x13filterHorizonTimeMs\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\"\xb8\x03\n" +
 	"\fFetchRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +

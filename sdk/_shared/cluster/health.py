@@ -484,7 +484,7 @@ def _database_conflicts(cluster_view: Survey) -> Iterator[Finding]:
     for conflict in leader[0].report.database_conflicts if leader else ():
         action = "Give a copy its own group, or move the group to the database that should have it."
         if conflict.is_filter_lost:
-            action = "Its consumers go on once you have set the filter."
+            action = "The cluster cannot show that change, so look it up in your own records."
         yield Finding("groups", PROBLEM, conflict.group, conflict.message, action)
 
 

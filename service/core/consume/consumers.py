@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 import structlog
+from msgspec.structs import replace
 
 from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic.filter_marks import check_mark, known_filter, require_known
@@ -117,7 +118,7 @@ class Consumers:
         # a deletion.
         topic = await self._usable_topic(options.topic)
         self._check_kind(options.group, topic)
-        self._require_filter(options)
+        options = self._with_current_mark(options)
         subscription = Subscription(partial(Member, options, self._unsent), topic.topic_id, sink)
         member = subscription.member
         self._subscriptions.add(subscription)
@@ -162,7 +163,7 @@ class Consumers:
         check_fetch(options, record_bytes_max, wait_ms)
         topic = await self._usable_topic(options.topic)
         await self._ensure_group(options.group)
-        self._require_filter(options)
+        options = self._with_current_mark(options)
         if options.start_at_latest or options.start_at_ms or topic.options.priority:
             # The fetch may end before it has tried to lease from every queue.
             await join_led_shards(self._cluster, options, topic)
@@ -252,12 +253,15 @@ class Consumers:
                     raise Refused(Error.CONSUMER_KIND_CONFLICT, f"group {group} consumes {topic.name} by offsets")
                 return
 
-    def _require_filter(self, options: ConsumerOptions) -> None:
-        """Raise Refused if the consumer's inbox may know of a filter that the cluster has lost."""
-        if options.filter_mark:
-            metadata = self._cluster.metadata.view
-            known = known_filter(lookup.group(metadata, options.group), options.group, options.topic, metadata)
+    def _with_current_mark(self, options: ConsumerOptions) -> ConsumerOptions:
+        """Return the options with the mark that the consumer's claim will get. Raises Refused for a lost filter."""
+        if not options.filter_mark:
+            return options
+        metadata = self._cluster.metadata.view
+        known = known_filter(lookup.group(metadata, options.group), options.group, options.topic, metadata)
+        if options.filter is None:
             require_known(known, options.group, options.topic, options.filter_mark)
+        return replace(options, filter_mark=known.mark_after(options.filter_mark))
 
     async def _wait(
         self,

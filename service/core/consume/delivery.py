@@ -13,6 +13,7 @@ from itertools import islice
 import structlog
 from msgspec.structs import replace
 
+from tallymq.proto.broker_logic.filter_marks import Mark, with_horizon
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.scanning import Arrivals
 from tallymq.proto.broker_logic.translation import delivery_of, lease_command
@@ -298,6 +299,9 @@ class Dispatcher:
         deliveries = await deliveries_of(
             self.shard, result.spans, result.ordered_by_key, attempts_max, self._cluster.name
         )
+        if result.ordered_by_key and (mark := Mark.parse(member.options.filter_mark)).horizon_s:
+            reached = resets.reached_offset(self.shard.view, self.group, self.topic_id, self.queue)
+            deliveries = [with_horizon(each, mark, self._cluster.metadata.view, reached) for each in deliveries]
         if not deliveries and result.spans and result.spans[0].suspect:
             await self._count_attempt(result.spans[0], member.options.lease_ms)
         self._is_notified = self._is_notified or len(deliveries) < len(result.spans)

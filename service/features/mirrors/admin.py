@@ -15,14 +15,16 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.upgrade import enable_version
 from tallymq.service.features.mirrors.model import Login, Progress, SourceTopic
 from tallymq.service.features.mirrors.runner import MirrorRunner
 from tallymq.service.features.mirrors.validation import checked_mirror
 from tallymq.txn.metadata.mirror import conflict, mirrors
-from tallymq.txn.model.commands import DeleteMirror, PutMirror
+from tallymq.txn.model.commands import DeleteMirror, PutMirror, UpdateGroup
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.mirror import Mirror
-from tallymq.txn.model.types import TopicOptions
+from tallymq.txn.model.types import GroupOptions, TopicOptions
+from tallymq.txn.model.versions import machine_version
 
 STREAMS_MAX = 1_024
 """The limit on a new mirror's streams. Each holds a long poll at the source."""
@@ -64,8 +66,15 @@ class MirrorAdmin:
 
     async def delete_mirror(self, principal: Principal, name: str) -> None:
         """Stop a mirror. Its topics and positions stay, so a new mirror from the same site continues."""
-        await self._find(name)
-        await self._cluster.require(self._cluster.metadata, DeleteMirror(name))
+        mirror = await self._find(name)
+        cluster = self._cluster
+        # The source may have changed a filter that will now never arrive, so its group's consumers must still wait.
+        options = GroupOptions(mirrored_until_ms=cluster.metadata.clock_ms)
+        updates = [UpdateGroup(group, options, ("mirrored_until_ms",)) for group in mirror.groups]
+        if updates and await enable_version(cluster, cluster.metadata, machine_version(updates)):
+            # A group that does not exist here is rejected.
+            await asyncio.gather(*(cluster.ask(cluster.metadata, update) for update in updates))
+        await cluster.require(cluster.metadata, DeleteMirror(name))
 
     async def list_mirrors(self, principal: Principal) -> list[MirrorStatus]:
         """Return all mirrors, sorted by name."""

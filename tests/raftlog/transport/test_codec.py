@@ -109,6 +109,7 @@ COMMANDS = [
         "g", GroupOptions("t", database_exclusions=(DatabaseExclusion("a", "1", "b", "2"),)), ("database_exclusions",)
     ),
     c.UpdateGroup("g", GroupOptions("t", tags="a", filter_setter=2, inherited_filter_ms=1 << 40), ("tags",)),
+    c.UpdateGroup("g", GroupOptions(mirrored_until_ms=1 << 40), ("mirrored_until_ms",)),
     c.DeleteGroup("g", leaves_mirrors=True),
     *STARTS,
     c.CopyDeparture("g", 9, (GroupOptions("t", left_ms=1 << 40),), 8),

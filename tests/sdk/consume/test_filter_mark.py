@@ -44,7 +44,7 @@ def publish(cluster, *tags):
 
 def marks(path):
     with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as db:
-        return [name[13:] for (name,) in db.execute(MARKS)]
+        return [name[8:] for (name,) in db.execute(MARKS)]
 
 
 class Billing(contextlib.AbstractContextManager):
@@ -110,6 +110,26 @@ def test_a_consumer_that_states_its_filter_does_not_wait(cluster, path, tmp_path
 
     with Billing(cluster.url, f"sqlite:///{path}", tags="paid") as billing:
         assert billing.handled() == ["paid"]
+
+
+def test_what_an_earlier_filter_in_the_code_has_excluded_sets_no_key_back(cluster, path, tmp_path):
+    inbox = f"sqlite:///{path}"
+    with Tally(cluster.url) as tally:
+        tally.admin.delete_topic("orders")
+        cluster.create_topic("orders", 1, order="key")
+        for tag in ("ordered", "paid"):
+            tally.publish("orders", tag, tag=tag, key="order")
+        tally.admin.create_backup(tmp_path / "backups")
+    with Billing(cluster.url, inbox, tags="paid") as billing:
+        billing.handled()
+    with Billing(cluster.url, inbox):
+        wait_for("the second mark", lambda: len(marks(path)) == 2, WAIT_S)
+    restore(cluster, tmp_path / "backups")
+
+    with Billing(cluster.url, inbox) as billing:
+        wait_for("the group", lambda: not billing.tally.admin.describe_group("billing").lag, WAIT_S)
+
+        assert billing.seen == []
 
 
 def test_a_second_restore_does_not_end_the_wait(cluster, path, tmp_path):

@@ -75,10 +75,10 @@ class Shop:
         self._db = db
         self._topic = topic
 
-    def send(self, *bodies, key: str) -> None:
+    def send(self, *bodies, key: str, tag: str = "") -> None:
         with self._tally.transaction(self._db) as tx:
             for body in bodies:
-                tx.publish(self._topic, body, key=key)
+                tx.publish(self._topic, body, key=key, tag=tag)
         assert self._tally.flush(timeout_s=WAIT_S)
 
     def resend(self) -> None:

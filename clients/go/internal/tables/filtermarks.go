@@ -10,8 +10,8 @@ import (
 // The row of a filter mark belongs to no group, so no pruner and no check for a rename reads it. Its id has a hash of
 // the group and the topic, and then the mark.
 const (
-	filterHashDigits = 13
-	filterMarkDigits = 19
+	filterHashDigits = 8
+	filterMarkDigits = 24
 )
 
 func (inbox Inbox) filterPrefix() string {
@@ -29,7 +29,7 @@ func (c Conn) FilterMark(ctx context.Context, inbox Inbox) (string, error) {
 	prefix := inbox.filterPrefix()
 	ids, err := c.column(ctx, "SELECT message_id FROM tallymq_inbox WHERE consumer_group = '' "+
 		"AND message_id BETWEEN ? AND ? ORDER BY message_id DESC LIMIT 1",
-		prefix+strings.Repeat("0", filterMarkDigits), prefix+strings.Repeat("9", filterMarkDigits))
+		prefix+strings.Repeat("0", filterMarkDigits), prefix+strings.Repeat("f", filterMarkDigits))
 	if len(ids) == 0 {
 		return "", err
 	}

@@ -4,7 +4,7 @@ import { FilterMarkRows } from "../tables/filter-marks.js";
 
 const UNREAD = "unread";
 
-/** Keeps a record of an operator's filter in the inbox, so that the broker can tell if a restore has lost the filter. */
+/** Keeps a record of the group's filter in the inbox, so that the broker can tell if a restore has lost the filter. */
 export class FilterMark {
   readonly #rows: FilterMarkRows;
   /** The highest mark in the inbox. It is missing until that has been read. */
@@ -36,16 +36,18 @@ export class FilterMark {
   /** Reads or stores the mark if that is due. After an error, the next claim tries again. */
   async exchange(): Promise<void> {
     if (this.value === this.#stored) return;
-    this.#exchanging ??= this.#storeAndRead(this.#told).finally(() => {
+    this.#exchanging ??= this.#readAndStore(this.#told).finally(() => {
       this.#exchanging = undefined;
     });
     await this.#exchanging;
   }
 
-  async #storeAndRead(told: string): Promise<void> {
+  async #readAndStore(told: string): Promise<void> {
     try {
-      if (told) await this.database.write((db) => this.#rows.store(db, told));
-      this.#stored = await this.database.transaction((db) => this.#rows.read(db));
+      this.#stored ??= await this.database.transaction((db) => this.#rows.read(db));
+      if (told <= this.#stored) return;
+      await this.database.write((db) => this.#rows.store(db, told));
+      this.#stored = told;
     } catch (error) {
       if (told) this.problems.log("warn", `The inbox cannot record the filter of group ${this.place.group}: ${error}`);
     }

@@ -1,7 +1,7 @@
 import { hash } from "node:crypto";
 import { insertUnlessPresent, type Session, sql } from "./sql.js";
 
-const HASH_DIGITS = 13;
+const HASH_DIGITS = 8;
 
 /**
  * The inbox rows of a group's filter marks on a topic. They belong to no group, so no pruner and no check for a rename
@@ -26,7 +26,7 @@ export class FilterMarkRows {
   /** Returns the highest mark, or an empty string. */
   async read(db: Session): Promise<string> {
     const first = db.id(this.#prefix.padEnd(32, "0"));
-    const last = db.id(this.#prefix.padEnd(32, "9"));
+    const last = db.id(this.#prefix.padEnd(32, "f"));
     const query = sql`
       SELECT ${db.text(sql`message_id`)} AS a FROM tallymq_inbox
       WHERE consumer_group = '' AND message_id BETWEEN ${first} AND ${last} ORDER BY message_id DESC LIMIT 1`;

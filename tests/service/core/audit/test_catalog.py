@@ -33,6 +33,7 @@ OMITTED = {
     *("topic_id", "offsets", "following", "planned_offsets", "caller_time_ms", "is_retention_explicit"),
     *("dry_run", "request_id", "after", "limit", "redrive", "digest", "created_ms", "secret", "sealed_secret"),
     *("owner", "is_orphaned", "holds_messages", "left_ms", "is_idle", "filter_setter", "inherited_filter_ms"),
+    "mirrored_until_ms",
     *("own_name", "own_id"),
 }
 

@@ -9,14 +9,12 @@ import tallymq.internal.tables.Database;
 import tallymq.internal.tables.FilterMarkRows;
 import tallymq.internal.tables.Sql;
 
-/** Keeps a record of an operator's filter in the inbox, so that the broker can tell if a restore has lost the filter. */
+/** Keeps a record of the group's filter in the inbox, so that the broker can tell if a restore has lost the filter. */
 final class FilterMark {
     private static final String UNREAD = "unread";
 
     private final Listener.Options options;
     private final Database database;
-    /** A listener that declares tags brings its filter back itself. */
-    private final boolean isKept;
 
     /** The highest mark in the inbox, or null until that has been read. */
     private volatile @Nullable String stored;
@@ -28,8 +26,6 @@ final class FilterMark {
     FilterMark(Listener.Options options, Database database) {
         this.options = options;
         this.database = database;
-        this.isKept = options.tags().isEmpty();
-        this.stored = isKept ? null : "";
     }
 
     /** Returns what the listener states. */
@@ -40,9 +36,7 @@ final class FilterMark {
 
     /** Takes the mark of a reply. Only the claim's thread calls this. */
     void learn(String mark) {
-        if (isKept) {
-            told = higher(told, mark);
-        }
+        told = higher(told, mark);
     }
 
     /** Reads or stores the mark if that is due. After a short wait, this goes on in the background. */
@@ -52,20 +46,25 @@ final class FilterMark {
         }
         Thread running = exchanging;
         if (running == null || !running.isAlive()) {
-            running = Threads.named("filter-mark", true).newThread(this::storeAndRead);
+            running = Threads.named("filter-mark", true).newThread(this::readAndStore);
             running.start();
             exchanging = running;
         }
         running.join(InboxIdentity.LOOK_WAIT);
     }
 
-    private void storeAndRead() {
+    private void readAndStore() {
         String mark = told;
         try {
-            if (!mark.isEmpty()) {
-                database.update(sql -> rows(sql).store(mark));
+            String known = stored;
+            if (known == null) {
+                known = database.read(sql -> rows(sql).read());
+                stored = known;
             }
-            stored = database.read(sql -> rows(sql).read());
+            if (mark.compareTo(known) > 0) {
+                database.update(sql -> rows(sql).store(mark));
+                stored = mark;
+            }
         } catch (RuntimeException error) {
             // The next claim tries again.
             String text = "The inbox cannot record the filter of " + options.name() + ": " + error.getMessage();

@@ -140,6 +140,7 @@ final class GroupClaim {
                 .setIsFresh(sighting.look() > looksBeforeToken)
                 .setToken(reply.getToken())
                 .setFilterMark(mark.value())
+                .setTags(options.tags())
                 .setWaitMs(waitMs);
         var call = broker.start(BrokerGrpc.getClaimGroupMethod(), request.build(), waitMs);
         try {

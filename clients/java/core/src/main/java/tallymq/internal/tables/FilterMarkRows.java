@@ -11,8 +11,8 @@ import java.util.List;
  * reads them. A row's id has a hash of the group and the topic, and then the mark.
  */
 public record FilterMarkRows(Sql sql, String group, String topic) {
-    private static final int HASH_DIGITS = 13;
-    private static final int MARK_DIGITS = 19;
+    private static final int HASH_DIGITS = 8;
+    private static final int MARK_DIGITS = 24;
 
     /** Inserts the row of a mark, unless it exists. */
     public void store(String mark) throws SQLException {
@@ -23,7 +23,7 @@ public record FilterMarkRows(Sql sql, String group, String topic) {
     public String read() throws SQLException {
         String query = "SELECT message_id FROM tallymq_inbox WHERE consumer_group = '' AND message_id BETWEEN "
                 + sql.id() + " AND " + sql.id() + " ORDER BY message_id DESC LIMIT 1";
-        List<Sql.Row> rows = sql.rows(query, prefix() + "0".repeat(MARK_DIGITS), prefix() + "9".repeat(MARK_DIGITS));
+        List<Sql.Row> rows = sql.rows(query, prefix() + "0".repeat(MARK_DIGITS), prefix() + "f".repeat(MARK_DIGITS));
         return rows.isEmpty() ? "" : rows.getFirst().text(0).substring(HASH_DIGITS);
     }
 
