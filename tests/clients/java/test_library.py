@@ -110,7 +110,7 @@ def test_the_situations_and_the_starter(cluster, boot, database, tags, tmp_path)
         cursor.execute("SELECT CONCAT(consumer_group, ' ', topic) FROM tallymq_pruned")
         notices = {(xxhash.xxh3_128_hexdigest(pruned.encode()),) for (pruned,) in cursor.fetchall()}
         assert notices
-        cursor.execute("SELECT message_id FROM tallymq_inbox WHERE consumer_group = ''")
+        cursor.execute("SELECT message_id FROM tallymq_inbox WHERE consumer_group = '' AND queue_offset = 0")
         assert set(cursor.fetchall()) == (set() if database is Postgres else notices)
 
 

@@ -127,9 +127,10 @@ def test_what_an_earlier_filter_in_the_code_has_excluded_sets_no_key_back(cluste
     restore(cluster, tmp_path / "backups")
 
     with Billing(cluster.url, inbox) as billing:
-        wait_for("the group", lambda: not billing.tally.admin.describe_group("billing").lag, WAIT_S)
+        billing.tally.publish("orders", "shipped", key="order")
+        wait_for("the key's next message", lambda: "shipped" in billing.seen, WAIT_S)
 
-        assert billing.seen == []
+        assert billing.seen == ["shipped"]
 
 
 def test_a_second_restore_does_not_end_the_wait(cluster, path, tmp_path):

@@ -42,7 +42,7 @@ class Upstream:
         self._receiver.admin.reset_group(self._name, self._name, to="earliest", include_overtaken=True)
         self._run()
 
-    def skip(self, number):
+    def pass_over(self, number):
         self._receiver.tally.publish(self._name, number, key="k")
         self._receiver.admin.reset_group(self._name, self._name, to="latest")
 
@@ -137,7 +137,7 @@ def test_so_does_the_copy_from_a_handler_that_runs_again_after_a_plain_reset(rec
 
 
 def test_a_handler_that_first_runs_after_a_reset_publishes_no_copy(receiver, upstream):
-    upstream.skip(PAID)
+    upstream.pass_over(PAID)
     receiver.tally.publish(receiver.name, DELIVERED, key="other")
     reset_to_the_end(receiver)
 
