@@ -61,7 +61,8 @@ def test_a_restarted_consumer_waits_too(library, old, lost, stack, database, tmp
     restore(cluster, tmp_path / "backups")
     send_paid_and_cancelled(rig)
 
-    rig.start(node=cluster.addresses)
+    # With `fail_fast`, Go's program reports its start only once it is ready, which a waiting consumer is not.
+    rig.start(node=cluster.addresses, fail_fast=library != "Go")
     wait_until_it_waits(rig)
     set_filter(rig, lost)
     rig.drain()
