@@ -47,27 +47,39 @@ func (m *filterMark) isDue() bool {
 	return !m.isRead || m.told > m.stored
 }
 
-// exchange stores the mark of the replies, and reads the highest. After an error, the next claim tries again.
+// exchange reads the mark once, and stores a higher one of a reply. After an error, the next claim tries again.
 func (m *filterMark) exchange(ctx context.Context) {
 	m.mu.Lock()
+	isRead := m.isRead
+	stored := m.stored
 	told := m.told
 	m.mu.Unlock()
-	if told != "" {
-		err := m.db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
-			return conn.StoreFilterMark(ctx, m.place, told, time.Now().UnixMilli())
+	if !isRead {
+		err := m.db.read(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+			stored, err = conn.FilterMark(ctx, m.place)
+			return err
 		})
-		if err != nil && ctx.Err() == nil {
-			m.db.client.log.Warn("tallymq: the inbox cannot record a group's filter", "group", m.place.Group, "error", err)
+		if err != nil {
+			return
 		}
+		m.setStored(stored)
 	}
-	_ = m.db.read(ctx, func(ctx context.Context, conn tables.Conn) error {
-		stored, err := conn.FilterMark(ctx, m.place)
-		if err == nil {
-			m.mu.Lock()
-			defer m.mu.Unlock()
-			m.isRead = true
-			m.stored = stored
-		}
-		return err
+	if told <= stored {
+		return
+	}
+	err := m.db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
+		return conn.StoreFilterMark(ctx, m.place, told, time.Now().UnixMilli())
 	})
+	if err == nil {
+		m.setStored(told)
+	} else if ctx.Err() == nil {
+		m.db.client.log.Warn("tallymq: the inbox cannot record a group's filter", "group", m.place.Group, "error", err)
+	}
+}
+
+func (m *filterMark) setStored(mark string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.isRead = true
+	m.stored = mark
 }

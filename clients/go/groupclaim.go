@@ -41,7 +41,8 @@ type groupClaim struct {
 	// found is the result of the last successful look at the database.
 	found atomic.Pointer[sighting]
 	// Only run uses these.
-	looking, exchanging errand
+	looking    backgroundCall
+	exchanging backgroundCall
 }
 
 // sighting is a database that was a primary after a certain time.
@@ -190,24 +191,24 @@ func (c *groupClaim) look(ctx context.Context) {
 	}
 }
 
-// errand is work in the database, of which one call runs at a time.
-type errand struct {
+// backgroundCall is work in the database, of which one call runs at a time.
+type backgroundCall struct {
 	// ended is closed when the latest call has ended.
 	ended chan struct{}
 }
 
 // run begins the work, unless its last call still runs. It waits at most lookWait, and the work goes on.
-func (e *errand) run(ctx context.Context, work func(context.Context)) {
-	if e.ended == nil || isClosed(e.ended) {
+func (b *backgroundCall) run(ctx context.Context, work func(context.Context)) {
+	if b.ended == nil || isClosed(b.ended) {
 		ended := make(chan struct{})
-		e.ended = ended
+		b.ended = ended
 		go func() {
 			defer close(ended)
 			work(ctx)
 		}()
 	}
 	select {
-	case <-e.ended:
+	case <-b.ended:
 	case <-time.After(lookWait):
 	case <-ctx.Done():
 	}

@@ -131,7 +131,7 @@ class ConsumerOptions(Struct, frozen=True):
     key_run_max: int = 0
     """Replaces `key_records_max`, and reserves a fencing token for each message of a key."""
     filter_mark: str = ""
-    """What the consumer's inbox knows of an operator's filter; see `filter_marks`."""
+    """What the consumer's inbox knows of the group's filter; see `filter_marks`."""
 
 
 class Delivered(Struct, frozen=True):

@@ -7,25 +7,18 @@ reads it. The row's id is a hash of the group and the topic, and then the mark.
 import asyncio
 import hashlib
 import logging
-from collections.abc import Generator
 
 from tallymq._base.tasks import end_tasks
 from tallymq._consume.inbox_identity import LOOK_S_MAX
 from tallymq._consume.spec import ConsumerSpec
 from tallymq._db.background_sql import BackgroundSql
-from tallymq._db.steps import Plain, Rows, Statement, begin, text
 from tallymq._db.tables import is_inbox_closed
-from tallymq._inbox.dead_letter_rows import Place
-from tallymq._inbox.rows import InboxRows
+from tallymq._inbox import prefixed_rows
 from tallymq.proto.headers import UNREAD_FILTER_MARK
 
 log = logging.getLogger("tallymq")
 
 _HASH_DIGITS = 8
-_SELECT = (
-    "SELECT message_id FROM tallymq_inbox WHERE consumer_group = '' AND message_id BETWEEN ? AND ? "
-    "ORDER BY message_id DESC LIMIT 1"
-)
 
 
 class FilterMark:
@@ -61,24 +54,17 @@ class FilterMark:
     async def _exchange(self, told: str) -> None:
         try:
             if self._stored is None:
-                self._stored = await self._sql.run_in_time(self._read)
+                self._stored = await self._sql.run_in_time(
+                    lambda _: prefixed_rows.highest("", self._prefix, digit_max="f")
+                )
             if told > self._stored:
-                await self._sql.run_in_time(lambda dialect: self._store(dialect, told))
+                await self._sql.run_in_time(lambda dialect: prefixed_rows.insert(dialect, "", "", self._prefix + told))
                 self._stored = told
         except Exception as error:  # noqa: BLE001 - after any driver error, the next claim tries again
             level = logging.WARNING if told else logging.INFO
             log.log(level, "The inbox cannot record the filter of group %s: %s", self._group, type(error).__name__)
             if self._stored is None and is_inbox_closed(error):
                 self._stored = ""
-
-    def _read(self, _dialect: str) -> Generator[Statement, Rows, str]:
-        found = yield Statement(_SELECT, [self._prefix.ljust(32, "0"), self._prefix.ljust(32, "f")])
-        return text(found.rows[0][0])[_HASH_DIGITS:] if found.rows else ""
-
-    def _store(self, dialect: str, mark: str) -> Plain:
-        yield from begin(dialect)
-        yield from InboxRows("").insert(dialect, [(self._prefix + mark, Place("", 0))])
-        yield Statement("COMMIT")
 
     async def close(self) -> None:
         """Stop an exchange."""

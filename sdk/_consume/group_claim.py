@@ -48,8 +48,6 @@ class GroupClaim:
         self, cluster: ClusterAccess, spec: ConsumerSpec, identity: InboxIdentity, active: set[GroupClaim]
     ) -> None:
         self._cluster = cluster
-        self._group = spec.group
-        self._topic = spec.topic
         self._spec = spec
         self._identity = identity
         self.filter_mark = FilterMark(spec, identity.background_sql, can_be_lost=cluster.settings.transport.has_nodes)
@@ -122,7 +120,7 @@ class GroupClaim:
             try:
                 await self._call(WAIT_MS)
             except TallyError as error:
-                log.debug("Group %s cannot be claimed for %s now: %s", self._group, self._topic, error)
+                log.debug("Group %s cannot be claimed for %s now: %s", self._spec.group, self._spec.topic, error)
                 short_pause_s = backoff_s(self._failures - 1, PAUSE_S_MIN, PAUSE_S_MAX)
                 pause_s = short_pause_s if _may_pass(error) else jitter(LONG_PAUSE_S)
                 await asyncio.sleep(pause_s)
@@ -130,8 +128,8 @@ class GroupClaim:
     async def _call(self, wait_ms: int) -> None:
         await self.filter_mark.exchange()
         request = ClaimGroupRequest(
-            topic=self._topic,
-            consumer_group=self._group,
+            topic=self._spec.topic,
+            consumer_group=self._spec.group,
             database=self._identity.database,
             is_fresh=self._identity.found_by_look > self._looks_before_token,
             token=self._reply.token,
@@ -152,7 +150,7 @@ class GroupClaim:
         if reply.problem and reply.problem != self._reply.problem:
             log.error("%s", reply.problem)
         elif self.must_wait and not reply.must_wait:
-            log.info("The consumer of %s, group %s, no longer waits", self._topic, self._group)
+            log.info("The consumer of %s, group %s, no longer waits", self._spec.topic, self._spec.group)
         self._reply = reply
         self.filter_mark.learn(reply.filter_mark)
         self._obey(reply.must_wait)
@@ -168,7 +166,7 @@ class GroupClaim:
     def health(self) -> Health:
         """Return the claim's part of the client's health. Pages without a credential show it. Thread-safe."""
         reply = self._reply
-        name = f"The consumer of {self._topic}, group {self._group},"
+        name = f"The consumer of {self._spec.topic}, group {self._spec.group},"
         if reply.is_filter_lost:
             cause = LACKS_FILTER
         elif reply.must_wait:
